@@ -121,13 +121,6 @@ pub struct DeploymentMetrics {
     pub history: Vec<Totals>,
 }
 
-impl DeploymentMetrics {
-    /// Creates the response from its fields.
-    pub fn new(deployment: DeploymentRow, sample: Option<Sample>, history: Vec<Totals>) -> Self {
-        Self { deployment, sample, history }
-    }
-}
-
 /// A deployment with its settings, state and history.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]

@@ -22,11 +22,6 @@ pub struct OutageReport {
 }
 
 impl OutageReport {
-    /// Creates a report.
-    pub fn new(stale_ms: Option<u64>, nodes: Vec<NodeJobs>) -> Self {
-        Self { stale_ms, nodes }
-    }
-
     /// Iterates over the running processes, each with its node.
     pub fn jobs(&self) -> impl Iterator<Item = (&NodeJobs, &RunningJob)> {
         self.nodes.iter().flat_map(|node| node.jobs.iter().map(move |job| (node, job)))
@@ -78,11 +73,6 @@ pub struct NodeJobs {
 }
 
 impl NodeJobs {
-    /// Creates the report of a node without jobs.
-    pub fn new(node: String) -> Self {
-        Self { node, ..Self::default() }
-    }
-
     /// Returns the time until one of its processes is killed, if nothing changes. A kept job has no limit.
     pub fn kills_in_ms(&self, job: &RunningJob) -> Option<u64> {
         if self.promise_error.is_some() { job.deadline_in_ms } else { job.limit_in_ms }

@@ -22,16 +22,12 @@ pub struct Package {
 }
 
 impl Package {
-    /// Adds the creator to a status.
-    pub fn new(status: PackageStatus, created_by: Option<&str>) -> Self {
-        Self { status, created_by: created_by.map(str::to_owned), team: None }
-    }
-
     /// Adds the creator and the team of the package's record to a status.
     pub fn of(status: PackageStatus, record: Option<&records::record::Unit>) -> Self {
         use records::ownership::Owned as _;
         let team = record.and_then(|record| record.team()).map(str::to_owned);
-        Self { team, ..Self::new(status, record.and_then(|record| record.created_by())) }
+        let created_by = record.and_then(|record| record.created_by()).map(str::to_owned);
+        Self { status, created_by, team }
     }
 }
 

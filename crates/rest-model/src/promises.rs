@@ -19,11 +19,6 @@ pub struct PromiseRequest {
 impl PromiseRequest {
     /// The most leases in one request.
     pub const MAX_LEASES: usize = 64;
-
-    /// Creates a request for these leases.
-    pub fn new(leases: Vec<i64>) -> Self {
-        Self { leases, node: None, address: None }
-    }
 }
 
 /// A dispatcher's promises.
@@ -33,11 +28,4 @@ pub struct Promised {
     pub witness: String,
     /// The leases whose jobs it does not move for the lease's TTL. It omits those that it has seen expire.
     pub leases: Vec<i64>,
-}
-
-impl Promised {
-    /// Creates the response of the dispatcher `witness`.
-    pub fn new(witness: String, leases: Vec<i64>) -> Self {
-        Self { witness, leases }
-    }
 }

@@ -84,9 +84,4 @@ pub struct Triggered {
 impl Triggered {
     /// The response header that marks a retry of a run that was already admitted.
     pub const REPLAYED: &str = "idempotency-replayed";
-
-    /// Creates the response.
-    pub fn new(request_id: TriggerId, warnings: Vec<String>) -> Self {
-        Self { request_id, warnings }
-    }
 }

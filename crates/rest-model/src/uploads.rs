@@ -33,13 +33,6 @@ pub struct ListedFile {
     pub executable: Option<bool>,
 }
 
-impl ListedFile {
-    /// Creates an entry. `executable` is `None` if the package does not record modes.
-    pub fn new(path: String, size: u64, blake3: Digest, executable: Option<bool>) -> Self {
-        Self { path, size, blake3, executable }
-    }
-}
-
 /// A package that is reserved and waits for its files.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct Begun {
@@ -82,13 +75,6 @@ pub struct Missing {
     pub missing: Vec<MissingFile>,
 }
 
-impl Missing {
-    /// Creates the response.
-    pub fn new(op: String, missing: Vec<MissingFile>) -> Self {
-        Self { op, missing }
-    }
-}
-
 /// A file that the client must upload.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct MissingFile {
@@ -109,11 +95,4 @@ pub struct Received {
     pub blake3: Digest,
     /// The number of bytes received so far. If it equals the file's size, the hash was verified.
     pub received: u64,
-}
-
-impl Received {
-    /// Creates the response.
-    pub fn new(blake3: Digest, received: u64) -> Self {
-        Self { blake3, received }
-    }
 }

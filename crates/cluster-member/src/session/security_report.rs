@@ -22,12 +22,15 @@ pub fn security_status(security: &Security) -> SecurityStatus {
             expiries.iter().filter(|expiry| expiry.is_ca == is_ca).map(|expiry| expiry.not_after).min()?;
         Some(end.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs().cast_signed())
     };
-    let mut status = SecurityStatus::default();
-    (status.secured, status.node_identity) = (security.is_enabled(), security.confines_nodes());
-    status.tls = security.mode().map(|mode| mode.plain());
-    (status.certificate_expires, status.ca_expires) = (first(false), first(true));
-    status.loaded = security.tls().and_then(Tls::fingerprints).map(|it| [it.certificate, it.ca, it.crl]);
-    status
+    SecurityStatus {
+        secured: security.is_enabled(),
+        node_identity: security.confines_nodes(),
+        tls: security.mode().map(|mode| mode.plain()),
+        certificate_expires: first(false),
+        ca_expires: first(true),
+        loaded: security.tls().and_then(Tls::fingerprints).map(|it| [it.certificate, it.ca, it.crl]),
+        ..SecurityStatus::default()
+    }
 }
 
 /// Rewrites the node record after each reload. Returns when `session`'s sender is dropped.

@@ -49,7 +49,15 @@ impl Candidate {
     pub fn find_earlier(&self, view: &View) -> Result<Option<Admitted>, ApiError> {
         // Check ownership before the lookup, whose error would confirm guesses about another user's arguments.
         self.actor.check_run(view, &self.trigger).map_err(not_owner)?;
-        Ok(find_admitted(view, Lookup::new(&self.trigger, &self.stated, &self.options, &self.actor))?)
+        Ok(find_admitted(
+            view,
+            Lookup {
+                trigger: &self.trigger,
+                stated: &self.stated,
+                options: &self.options,
+                actor: &self.actor,
+            },
+        )?)
     }
 }
 

@@ -30,8 +30,8 @@ impl Fields {
 
     /// Parses a JSON body.
     pub fn of_body(route: Route, body: &[u8]) -> Result<Self, RestError> {
-        let (request, mut options) = (RunRequest::from_body(route, body)?, RunOptions::default());
-        options.labels = labels::from_body(route, body)?;
+        let request = RunRequest::from_body(route, body)?;
+        let mut options = RunOptions { labels: labels::from_body(route, body)?, ..RunOptions::default() };
         // An empty body is accepted, but is not JSON.
         let fields: Value = serde_json::from_slice(body).unwrap_or_default();
         read_options(&mut options, |name| fields.get(name).cloned())?;

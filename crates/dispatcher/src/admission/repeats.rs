@@ -26,7 +26,7 @@ pub(super) async fn record(app: &AppState, trigger: &TriggerId, job: &JobId, act
 async fn write(app: AppState, trigger: TriggerId, job: JobId, repeat: Repeat) {
     let write = async {
         let retention = app.retentions.job.lease(&*app.kv).await?;
-        let request = RepeatedRequest::new(trigger.clone(), job.clone(), repeat, retention);
+        let request = RepeatedRequest { trigger: trigger.clone(), job: job.clone(), repeat, retention };
         commit(&*app.kv, &history::scope(&job), |view| record_repeat(view, &request)).await?;
         Ok::<_, Failure>(())
     };

@@ -59,10 +59,10 @@ pub(crate) async fn put(
         return Err(bad_request("the value is empty").into());
     }
     let encrypted = SecretKeys::read(&app.options.secrets_key_file).encrypt(&name, &value).map_err(no_key)?;
-    let mut put = PutSecret::new(name, encrypted, actor, now_ms());
     let users =
         |list: &str| list.split(',').map(str::trim).filter(|user| !user.is_empty()).map(Into::into).collect();
-    put.allowed = query.get("allow").map(users);
+    let allowed = query.get("allow").map(users);
+    let put = PutSecret { name, value: encrypted, allowed, actor, now_ms: now_ms() };
     let stored = app.fresh(secrets::scope([&put.name])).await?.readable(&SecretKey::new(&put.name))?;
     let before = stored.map(|stored| stored.value.allowed).unwrap_or_default();
     if let Some(allowed) = &put.allowed {
@@ -156,8 +156,9 @@ pub(crate) async fn delete(
         (status = 409, description = "The dispatcher has no key", body = ErrorResponse)))]
 pub(crate) async fn reencrypt(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     parameters_of(&request, &[])?;
-    let (keys, mut done) = (SecretKeys::read(&app.options.secrets_key_file), Reencrypted::default());
-    done.key_id = keys.ring().map_err(no_key)?.ids().pop().unwrap_or_default();
+    let keys = SecretKeys::read(&app.options.secrets_key_file);
+    let key_id = keys.ring().map_err(no_key)?.ids().pop().unwrap_or_default();
+    let mut done = Reencrypted { key_id, ..Reencrypted::default() };
     let stored = app.fresh(Scope::default().and_all::<SecretKey>()).await?.all::<SecretKey>()?;
     for (key, secret) in stored.iter().filter(|(_, secret)| secret.value.value.key_id != done.key_id) {
         let old = &secret.value.value;

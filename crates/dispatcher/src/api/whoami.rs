@@ -14,18 +14,17 @@ use crate::params::{actor_of, parameters_of};
     responses((status = 200, description = "The caller", body = WhoAmI)))]
 pub(crate) async fn whoami(request: Request) -> Result<Response, ApiError> {
     parameters_of(&request, &[])?;
-    let mut caller = WhoAmI::default();
-    if let Some(user) = request.extensions().get::<User>() {
-        caller.user = Some(user.name.clone());
-        caller.role = Some(user.role.as_str().to_owned());
-        let credential = match (&user.session, user.has_token) {
-            (Some(_), _) => "session",
-            (None, true) => "token",
-            (None, false) => "certificate",
-        };
-        caller.credential = Some(credential.to_owned());
-        caller.teams = actor_of(&request).teams().map(|(team, role)| (team.to_owned(), role)).collect();
-        caller.expires_at = user.expires_at_ms;
-    }
-    Ok(respond::ok(&caller))
+    let Some(user) = request.extensions().get::<User>() else { return Ok(respond::ok(&WhoAmI::default())) };
+    let credential = match (&user.session, user.has_token) {
+        (Some(_), _) => "session",
+        (None, true) => "token",
+        (None, false) => "certificate",
+    };
+    Ok(respond::ok(&WhoAmI {
+        user: Some(user.name.clone()),
+        role: Some(user.role.as_str().to_owned()),
+        credential: Some(credential.to_owned()),
+        expires_at: user.expires_at_ms,
+        teams: actor_of(&request).teams().map(|(team, role)| (team.to_owned(), role)).collect(),
+    }))
 }

@@ -77,10 +77,10 @@ impl PlacementReconciler {
         let elapsed_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
         let now = self.app.clock.now();
         let (name, keys) = (&self.app.options.node_name, &self.keys.0);
-        let round = |retention| {
-            let mut round = Round::new(name, elapsed_ms, now.date_ms, keys);
-            (round.steady_ms, round.retention) = (now.steady_ms, retention);
-            round
+        let round = |retention| Round {
+            steady_ms: now.steady_ms,
+            retention,
+            ..Round::new(name, elapsed_ms, now.date_ms, keys)
         };
         let scheduled = {
             let jobs = self.app.last_jobs.at(view.clone()).await;

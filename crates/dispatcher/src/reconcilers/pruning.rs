@@ -117,8 +117,8 @@ impl Reconciler for StatePruner {
             self.last = Some((Instant::now(), Duration::ZERO));
             return Ok(());
         }
-        let (app, mut selection) = (self.app.clone(), Selection::default());
-        selection.deployments = ages().map(|(key, age)| (key.name.clone(), age)).collect();
+        let deployments = ages().map(|(key, age)| (key.name.clone(), age)).collect();
+        let (app, selection) = (self.app.clone(), Selection { deployments, ..Selection::default() });
         let pass = tokio::spawn(async move { Inventory::take(&app, selection).await?.prune().await });
         self.pass = Some((AbortOnDropHandle::new(pass), Instant::now()));
         Ok(())

@@ -49,7 +49,11 @@ pub(crate) async fn metrics(app: &AppState, name: &str) -> Result<DeploymentMetr
     let (cache, now_ms) = (app.mirror.views().borrow().clone(), now_ms());
     let row = row(app, &cache, name, &record, cached_job(&cache, &record).as_ref());
     let series = &app.named.at(&cache).deployments;
-    Ok(DeploymentMetrics::new(row, series.sample(name, now_ms).cloned(), series.history(name, now_ms)))
+    Ok(DeploymentMetrics {
+        deployment: row,
+        sample: series.sample(name, now_ms).cloned(),
+        history: series.history(name, now_ms),
+    })
 }
 
 pub(crate) async fn list(app: &AppState) -> Result<Deployments, ApiError> {

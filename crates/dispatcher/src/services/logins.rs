@@ -41,11 +41,11 @@ pub(crate) struct Login {
 
 impl Login {
     pub fn token(&self) -> SessionToken {
-        let mut session = SessionToken::default();
-        session.token = self.secret.expose().to_owned();
-        session.user.clone_from(&self.user.identity.user);
-        session.expires_at = self.expires_at_ms;
-        session
+        SessionToken {
+            token: self.secret.expose().to_owned(),
+            user: self.user.identity.user.clone(),
+            expires_at: self.expires_at_ms,
+        }
     }
 }
 
@@ -195,14 +195,15 @@ pub(crate) async fn end_each(app: &AppState, keys: &[&SessionKey]) -> Result<(),
 /// Lists the people who have signed in or are linked.
 pub(crate) async fn people(app: &AppState) -> Result<People, ApiError> {
     let row = |key: LoginUserKey, user: &LoginUser| {
-        let (person, mut row) = (user.person.as_ref(), PersonRow::default());
-        row.user = person.map_or(key.name, |person| person.name.clone());
-        row.issuer = person.map(|person| person.issuer.clone());
-        row.subject = person.map(|person| person.subject.clone());
-        row.linked = user.linked;
+        let person = user.person.as_ref();
+        let row = PersonRow {
+            user: person.map_or(key.name, |person| person.name.clone()),
+            issuer: person.map(|person| person.issuer.clone()),
+            subject: person.map(|person| person.subject.clone()),
+            linked: user.linked,
+        };
         (person.is_some() || user.linked).then_some(row)
     };
-    let mut list = People::default();
-    list.people = records::teams::find(&StoreReader::new(app, Freshness::Linearizable), row).await?;
-    Ok(list)
+    let people = records::teams::find(&StoreReader::new(app, Freshness::Linearizable), row).await?;
+    Ok(People { people })
 }

@@ -81,13 +81,9 @@ async fn ask_nodes(app: &AppState, to_kill: Option<&JobId>) -> Result<OutageRepo
         let response = call(app, &address, to_kill).await;
         let report =
             response.and_then(|body| serde_json::from_value(body).map_err(|error| error.to_string()));
-        report.unwrap_or_else(|error| {
-            let mut unknown = NodeJobs::new(node);
-            unknown.error = Some(error);
-            unknown
-        })
+        report.unwrap_or_else(|error| NodeJobs { node, error: Some(error), ..NodeJobs::default() })
     });
-    Ok(OutageReport::new(app.stale_ms(), call_all(reports).await))
+    Ok(OutageReport { stale_ms: app.stale_ms(), nodes: call_all(reports).await })
 }
 
 async fn call(app: &AppState, address: &str, to_kill: Option<&JobId>) -> Result<Value, String> {

@@ -42,12 +42,13 @@ impl<'a> Inventory<'a> {
     }
 
     pub fn report(&self) -> Result<StateReport, ApiError> {
-        let mut report = StateReport::default();
-        report.directory.clone_from(&self.listing.directory);
-        report.node.clone_from(&self.node.name);
-        report.entries = self.rows()?;
         let visible = self.app.restrict(self.views[1].clone());
-        report.warnings = uncovered(&visible, &self.selection)?;
+        let mut report = StateReport {
+            directory: self.listing.directory.clone(),
+            node: self.node.name.clone(),
+            entries: self.rows()?,
+            warnings: uncovered(&visible, &self.selection)?,
+        };
         if self.app.audience.is_limited() {
             // The state of a deleted deployment or an ended job may be a private team's.
             report

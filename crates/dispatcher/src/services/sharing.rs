@@ -13,10 +13,11 @@ use crate::state::secret_keys::SecretKeys;
 use crate::state::{AppState, Freshness};
 
 pub(crate) async fn quotas(app: &AppState) -> Result<Quotas, ApiError> {
-    let row = |user: &str, caps, inherited| {
-        let mut row = QuotaRow::default();
-        (row.user, row.caps, row.inherited) = (user.to_owned(), caps, inherited);
-        row
+    let row = |user: &str, caps, inherited| QuotaRow {
+        user: user.to_owned(),
+        caps,
+        inherited,
+        ..QuotaRow::default()
     };
     let stored = app.fresh(Scope::default().and_all::<QuotaKey>()).await?.all::<QuotaKey>()?;
     let mut rows: BTreeMap<_, _> =
@@ -35,18 +36,15 @@ pub(crate) async fn quotas(app: &AppState) -> Result<Quotas, ApiError> {
                 row.used.plus(job.placed.as_ref().map(|_| Caps::charge(job.demand())).unwrap_or_default());
         }
     }
-    let mut list = Quotas::default();
-    list.quotas = rows.into_values().collect();
-    Ok(list)
+    Ok(Quotas { quotas: rows.into_values().collect() })
 }
 
 pub(crate) async fn secrets(app: &AppState) -> Result<Secrets, ApiError> {
     let stored = app.fresh(Scope::default().and_all::<SecretKey>()).await?.all::<SecretKey>()?;
-    let mut list = Secrets::default();
     // Only the credentials of Flink applications and retired values have names that users cannot choose.
     let stored = stored.into_iter().filter(|(key, _)| records::secrets::check_name(&key.name).is_ok());
-    list.secrets = stored.map(|(key, secret)| SecretRow::new(key.name, secret.value)).collect();
-    list.key_ids =
+    let secrets = stored.map(|(key, secret)| SecretRow::new(key.name, secret.value)).collect();
+    let key_ids =
         SecretKeys::read(&app.options.secrets_key_file).ring().map(|ring| ring.ids()).unwrap_or_default();
-    Ok(list)
+    Ok(Secrets { secrets, key_ids })
 }

@@ -27,17 +27,14 @@ const BATCH: usize = 32;
 const MAX_PASSES: usize = 3;
 
 pub(crate) async fn list(app: &AppState, actor: &Actor) -> Result<TeamList, ApiError> {
-    let (all, mut list) = (Teams::of(&app.fresh(teams::scope()).await?)?, TeamList::default());
-    for (name, team) in all.iter() {
-        let mut row = TeamRow::default();
-        row.name.clone_from(name);
-        row.private = team.private;
-        row.role = actor.teams().find(|(own, _)| own == name).map(|(_, role)| role);
-        row.members =
-            (!team.private || row.role.is_some() || !actor.is_restricted()).then(|| team.members.clone());
-        list.teams.push(row);
+    let mut rows = Vec::new();
+    for (name, team) in Teams::of(&app.fresh(teams::scope()).await?)?.iter() {
+        let role = actor.teams().find(|(own, _)| own == name).map(|(_, role)| role);
+        let members =
+            (!team.private || role.is_some() || !actor.is_restricted()).then(|| team.members.clone());
+        rows.push(TeamRow { name: name.clone(), private: team.private, role, members });
     }
-    Ok(list)
+    Ok(TeamList { teams: rows })
 }
 
 /// Fails if one of these owners is a team that does not exist. A later team of that name would get what is meant for it.

@@ -30,8 +30,8 @@ pub(crate) fn start_cache(
     metrics: &Metrics,
     shutdown: &Shutdown,
 ) -> WatchCache {
-    let mut options = CacheOptions::default();
-    options.kept = Scope::cached_by(Process::Dispatcher).ranges().to_vec();
+    let kept = Scope::cached_by(Process::Dispatcher).ranges().to_vec();
+    let options = CacheOptions { kept, ..CacheOptions::default() };
     let selection = metrics.with(|registry| CountEndedJobs::new(LiveWork::jobs_and_runs(), registry));
     WatchCache::start_selected(kv, options, selection, readiness, shutdown)
 }

@@ -256,11 +256,7 @@ async fn an_entry_that_becomes_needed_during_a_prune_keeps_its_files() {
     // No node has a state directory yet.
     assert_eq!(cluster.get(D1, "/state").await.status, 409);
     store_deployment(&cluster.kv, ResumesFromJob(3), None);
-    let entries = [1, 2].map(|sequence| {
-        let mut entry = StateEntry::default();
-        entry.path = job_dir(sequence);
-        entry
-    });
+    let entries = [1, 2].map(|sequence| StateEntry { path: job_dir(sequence), ..Default::default() });
     let listing = Json(json!({ "directory": "s3://b", "entries": entries }));
     let (kv, requests) = (cluster.kv.clone(), Arc::new(Mutex::new(Vec::new())));
     let seen = requests.clone();

@@ -23,12 +23,15 @@ const EXIT_WITHIN: Duration = Duration::from_secs(7);
 const EXIT_POLL: Duration = Duration::from_millis(50);
 
 pub(super) async fn list(State(host): State<Arc<Host>>) -> Json<NodeJobs> {
-    let mut report = NodeJobs::new(host.options.name.clone());
-    report.jobs = running(&host, None).await.into_iter().map(|name| name.row).collect();
+    let jobs = running(&host, None).await.into_iter().map(|name| name.row).collect();
     let witnesses = host.pipes.fences().into_iter().flat_map(|fence| fence.witnesses);
-    report.witnesses = witnesses.map(|witness| witness.url).collect();
-    report.promise_error = host.witnesses.problem.lock().clone();
-    Json(report)
+    Json(NodeJobs {
+        node: host.options.name.clone(),
+        error: None,
+        jobs,
+        witnesses: witnesses.map(|witness| witness.url).collect(),
+        promise_error: host.witnesses.problem.lock().clone(),
+    })
 }
 
 /// Responds with the killed attempts, once their processes are dead.
@@ -37,7 +40,7 @@ pub(super) async fn kill(
     Path(job): Path<String>,
 ) -> Result<Json<NodeJobs>, ApiError> {
     let job: JobId = job.parse().map_err(|_| bad_request("expected a job id"))?;
-    let mut report = NodeJobs::new(host.options.name.clone());
+    let mut report = NodeJobs { node: host.options.name.clone(), ..NodeJobs::default() };
     let attempts =
         timeout(DISK_WITHIN, running(&host, Some(&job))).await.unwrap_or_else(|_| listed(&host, Some(&job)));
     report.jobs = attempts.iter().map(|name| name.row.clone()).collect();

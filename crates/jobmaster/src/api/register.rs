@@ -100,8 +100,11 @@ fn report_response(report: &Report) -> Response {
         FailureKind::Unusable => (StatusCode::CONFLICT, "UNUSABLE"),
         FailureKind::NotEqual => (StatusCode::CONFLICT, "NOT_EQUAL"),
     };
-    let mut body = ErrorResponse::new(reason, report.text.clone());
-    (body.rows, body.rows_left_out) = (Some(rows_of(&report.rows)), Some(report.left_out));
+    let body = ErrorResponse {
+        rows: Some(rows_of(&report.rows)),
+        rows_left_out: Some(report.left_out),
+        ..ErrorResponse::new(reason, report.text.clone())
+    };
     (status, Json(body)).into_response()
 }
 

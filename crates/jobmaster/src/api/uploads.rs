@@ -46,7 +46,7 @@ pub async fn begin(
     Ok(match create_from_list(host.clone(), params, manifest, modes, actor).await? {
         Listed::Ready(status) => Json(status).into_response(),
         Listed::Begun { op, missing } => {
-            let body = Begun::new(unit, digest, &host.options.name, Missing::new(op, missing));
+            let body = Begun::new(unit, digest, &host.options.name, Missing { op, missing });
             (StatusCode::ACCEPTED, Json(body)).into_response()
         }
     })
@@ -72,7 +72,7 @@ pub async fn missing(
 ) -> Result<Response, ApiError> {
     let Query(query) = query.map_err(|e| bad_request(e.body_text()))?;
     let upload = upload_of(&host, &query.op)?;
-    Ok(Json(Missing::new(query.op, upload.missing())).into_response())
+    Ok(Json(Missing { op: query.op, missing: upload.missing() }).into_response())
 }
 
 /// Handles `PUT /packages/{name}/{version}/files/{digest}?op=&offset=`: receives one file, starting at `offset`.
@@ -88,7 +88,7 @@ pub async fn put_file(
     upload.check_length(&digest, declared_length(request.headers()).unwrap_or(0))?;
     let body = request.into_body().into_data_stream();
     let received = upload.receive(&host.options.name, digest, query.offset, body).await?;
-    Ok(Json(Received::new(digest, received)).into_response())
+    Ok(Json(Received { blake3: digest, received }).into_response())
 }
 
 /// Handles `POST /blobs/have`: returns those of the given hashes that this node stores.

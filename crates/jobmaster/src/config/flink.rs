@@ -29,11 +29,13 @@ process_kit::config! {
 impl FlinkTlsOptions {
     /// Loads the files; `None` if there are none. `own` are the process's TLS settings, whose role mapping applies.
     fn load(&self, own: TlsOptions) -> Result<Option<Tls>, ConfigError> {
-        let mut options = TlsOptions::default();
-        options.roles = own.roles;
-        options.ca = Setting::new("engine.flink.tls.ca-file", &self.ca_file);
-        options.cert = Setting::new(CERT_FILE, &self.cert_file);
-        options.key = Setting::new(KEY_FILE, &self.key_file);
+        let options = TlsOptions {
+            roles: own.roles,
+            ca: Setting::new("engine.flink.tls.ca-file", &self.ca_file),
+            cert: Setting::new(CERT_FILE, &self.cert_file),
+            key: Setting::new(KEY_FILE, &self.key_file),
+            ..TlsOptions::default()
+        };
         if ![&options.ca, &options.cert, &options.key].into_iter().any(Setting::is_set) {
             return Ok(None);
         }

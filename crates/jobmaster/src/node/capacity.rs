@@ -1,7 +1,7 @@
 //! Detects what this node can offer to jobs, and prepares the control groups that enforce their limits.
 
 use job_guard::cgroup;
-use records::record::{Cpus, Memory, Offer};
+use records::record::{Cpus, Enforcement, Memory, Offer};
 use rustix::thread::sched_getaffinity;
 
 use crate::config::HostConfig;
@@ -16,12 +16,14 @@ pub(super) fn detect(host: &HostConfig) -> Offer {
     let cpus = config
         .cpus
         .map_or_else(|| (u64::from(cores) * 1000).min(cpu_limit.unwrap_or(u64::MAX)), |it| it.0.millis());
-    let mut offer = Offer::default();
-    // Whole MiB, so that messages can show it exactly.
-    offer.memory_bytes = memory.saturating_sub(config.reserved_memory.0) >> 20 << 20;
-    offer.cpu_millis = cpus.saturating_sub(config.reserved_cpus.0.millis());
-    offer.job_memory_bytes = host.limit_memory.map(|bytes| bytes.0);
-    (offer.enforcement.memory, offer.enforcement.cpu) = cgroup::enforcement();
+    let (of_memory, of_cpu) = cgroup::enforcement();
+    let offer = Offer {
+        // Whole MiB, so that messages can show it exactly.
+        memory_bytes: memory.saturating_sub(config.reserved_memory.0) >> 20 << 20,
+        cpu_millis: cpus.saturating_sub(config.reserved_cpus.0.millis()),
+        job_memory_bytes: host.limit_memory.map(|bytes| bytes.0),
+        enforcement: Enforcement { memory: of_memory, cpu: of_cpu },
+    };
     let (memory, cpus) = (Memory::from_bytes(offer.memory_bytes), Cpus::from_millis(offer.cpu_millis));
     tracing::info!(%memory, %cpus, enforcement = %offer.enforcement, problem, "detected the capacity for jobs");
     offer

@@ -76,9 +76,11 @@ impl Witnesses {
         leases: &BTreeSet<LeaseId>,
         timeout: Duration,
     ) -> Responses {
-        let mut request = PromiseRequest::new(leases.iter().copied().collect());
-        request.node = Some(self.node_name.clone());
-        request.address = Some(self.node_address.clone());
+        let request = PromiseRequest {
+            leases: leases.iter().copied().collect(),
+            node: Some(self.node_name.clone()),
+            address: Some(self.node_address.clone()),
+        };
         let calls = witnesses.iter().map(async |it| (it.clone(), self.call(it, &request, timeout).await));
         Responses(join_all(calls).await.into_iter().collect())
     }

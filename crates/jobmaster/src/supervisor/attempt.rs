@@ -236,10 +236,7 @@ impl Attempt {
 
 /// Converts what a guard has measured to the form in a job's record.
 pub(crate) fn to_record(measured: job_guard::spec::Usage) -> Usage {
-    let mut usage = Usage::default();
-    usage.peak_memory_bytes = measured.peak_memory_bytes;
-    usage.cpu_time_ms = measured.cpu_time_ms;
-    usage
+    Usage { peak_memory_bytes: measured.peak_memory_bytes, cpu_time_ms: measured.cpu_time_ms }
 }
 
 /// A pidfd becomes readable when its process exits. Nothing is read, so it can stand in for a pipe.

@@ -60,11 +60,13 @@ impl Home {
     /// Whether a process with the CA bundle and the CRL of `verifier` accepts the certificate of `holder`.
     fn accepts(&self, verifier: &str, holder: &str) -> bool {
         let file = |folder: &str, name| Setting::new(name, self.path(folder).join(name));
-        let mut options = TlsOptions::default();
-        options.cert = file(holder, "tls.crt");
-        options.key = file(holder, "tls.key");
-        options.ca = file(verifier, "ca.crt");
-        options.crl = file(verifier, "crl.pem");
+        let options = TlsOptions {
+            cert: file(holder, "tls.crt"),
+            key: file(holder, "tls.key"),
+            ca: file(verifier, "ca.crt"),
+            crl: file(verifier, "crl.pem"),
+            ..TlsOptions::default()
+        };
         Tls::load(options).unwrap().check_mutual().is_ok()
     }
 

@@ -24,13 +24,6 @@ pub struct RepeatedRequest {
     pub retention: LeaseId,
 }
 
-impl RepeatedRequest {
-    /// Creates the request from its fields.
-    pub fn new(trigger: TriggerId, job: JobId, repeat: Repeat, retention: LeaseId) -> Self {
-        Self { trigger, job, repeat, retention }
-    }
-}
-
 /// Adds a repeated request to a job's history. It writes nothing if the job has expired, or if
 /// [`Repeats::MAX_KEPT`] requests are recorded. Scope: [`super::scope`].
 pub fn record_repeat(view: &View, request: &RepeatedRequest) -> Result<Plan<()>, Rejection> {

@@ -21,19 +21,12 @@ pub struct TakeSavepoint {
     pub job: JobId,
     /// The idempotency key.
     pub id: String,
-    /// Whether the job stops with the savepoint. Defaults to false.
+    /// Whether the job stops with the savepoint.
     pub stops: bool,
     /// The savepoint's parent directory. Defaults to that of the Flink cluster.
     pub dir: Option<String>,
     /// The wall-clock time.
     pub now_ms: u64,
-}
-
-impl TakeSavepoint {
-    /// Creates a request with the defaults.
-    pub fn new(job: JobId, id: String, now_ms: u64) -> Self {
-        Self { job, id, stops: false, dir: None, now_ms }
-    }
 }
 
 /// Validates the path of a savepoint or of its directory.

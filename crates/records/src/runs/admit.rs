@@ -149,18 +149,6 @@ pub struct Lookup<'a> {
     pub actor: &'a Actor,
 }
 
-impl<'a> Lookup<'a> {
-    /// Creates the request from its fields.
-    pub fn new(
-        trigger: &'a TriggerId,
-        stated: &'a StatedRequest,
-        options: &'a RunOptions,
-        actor: &'a Actor,
-    ) -> Self {
-        Self { trigger, stated, options, actor }
-    }
-}
-
 /// The result of an admission. An equal retry gets the same job and program.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Admitted {
@@ -261,7 +249,12 @@ fn same_request(
 /// Admits the run. Scope: [`crate::Scope::run`], the job, the nodes and the key of every package of the spec.
 pub fn admit_run(view: &View, request: &Admission) -> Result<Plan<Admitted>, Rejection> {
     let options = request.options.clone().validated()?;
-    let lookup = Lookup::new(&request.trigger, &request.stated, &options, &request.actor);
+    let lookup = Lookup {
+        trigger: &request.trigger,
+        stated: &request.stated,
+        options: &options,
+        actor: &request.actor,
+    };
     if let Some(earlier) = find_admitted(view, lookup)? {
         return Ok(Plan::already(earlier));
     }

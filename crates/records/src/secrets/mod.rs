@@ -321,7 +321,7 @@ pub struct PutSecret {
     pub name: String,
     /// The new value.
     pub value: Encrypted,
-    /// The users and the teams who may use it besides its owner. Defaults to `None`, which keeps the list.
+    /// The users and the teams who may use it besides its owner. `None` keeps the list.
     pub allowed: Option<BTreeSet<String>>,
     /// Who puts it.
     pub actor: Actor,
@@ -330,11 +330,6 @@ pub struct PutSecret {
 }
 
 impl PutSecret {
-    /// Creates a request with the default.
-    pub fn new(name: String, value: Encrypted, actor: Actor, now_ms: u64) -> Self {
-        Self { name, value, allowed: None, actor, now_ms }
-    }
-
     /// Fails if the secrets would exceed their total size. `view` may be stale. Scope: all secrets.
     pub fn check_capacity(&self, view: &View) -> Result<(), Rejection> {
         let own = SecretKey::new(&self.name).encode();

@@ -235,12 +235,12 @@ fn repeated_requests_are_bounded_and_do_not_write_the_job_record() {
     let (_, epoch) = start_at(&cluster, 10);
     let [repeat_lease, job_lease] = [100, 200].map(|ttl| cluster.world.kv.grant(Duration::from_secs(ttl)).id);
     let repeat = |id: u32, at_ms| {
-        let request = RepeatedRequest::new(
-            trigger("t"),
-            job(1),
-            Repeat::new(id, at_ms, "d2", Some("bob")),
-            repeat_lease,
-        );
+        let request = RepeatedRequest {
+            trigger: trigger("t"),
+            job: job(1),
+            repeat: Repeat::new(id, at_ms, "d2", Some("bob")),
+            retention: repeat_lease,
+        };
         cluster.world.must(|view| history::record_repeat(view, &request));
     };
     let ending = Ending { retention: job_lease, ..failure(20).ending };

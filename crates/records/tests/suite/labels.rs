@@ -46,8 +46,10 @@ fn a_token_from_an_older_release_matches_any_labels() {
         let put = TxnBuilder::new().put(&RunTokenKey::new(&trigger("t")), token).returning(());
         world.kv.apply_txn(put.txn()).unwrap();
         let (id, request, options) = (trigger("t"), stated("d"), labels(items).unwrap().into());
-        let found =
-            runs::find_admitted(&world.view(), runs::Lookup::new(&id, &request, &options, &Actor::ANONYMOUS));
+        let found = runs::find_admitted(
+            &world.view(),
+            runs::Lookup { trigger: &id, stated: &request, options: &options, actor: &Actor::ANONYMOUS },
+        );
         found.map(|earlier| earlier.is_some()).map_err(|rejection| rejection.class)
     };
     // This token has the label `team=ads`.

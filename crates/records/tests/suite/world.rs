@@ -388,7 +388,7 @@ pub fn lookup(
     stated: &StatedRequest,
 ) -> Result<Option<runs::Admitted>, Rejection> {
     let actor = Actor::ANONYMOUS;
-    runs::find_admitted(view, runs::Lookup::new(trigger, stated, &Default::default(), &actor))
+    runs::find_admitted(view, runs::Lookup { trigger, stated, options: &Default::default(), actor: &actor })
 }
 
 /// Checks that a step which changes a package's life cycle notifies its live targets, coordinators and holders.

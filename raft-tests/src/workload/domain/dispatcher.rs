@@ -179,7 +179,10 @@ async fn try_post(session: &Session, rng: &mut WorkloadRng, request: &Post) -> R
     };
     let view = load_view(session, Scope::run(&request.trigger)).await?;
     let (options, actor) = (Default::default(), records::ownership::Actor::ANONYMOUS);
-    match runs::find_admitted(&view, runs::Lookup::new(&request.trigger, &stated, &options, &actor)) {
+    match runs::find_admitted(
+        &view,
+        runs::Lookup { trigger: &request.trigger, stated: &stated, options: &options, actor: &actor },
+    ) {
         Ok(None) => {} // The trigger is new.
         Ok(Some(_)) => return Ok(RunResponse::Accepted),
         Err(rejection) => return from_rejection(rejection),

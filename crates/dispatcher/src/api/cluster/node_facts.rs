@@ -36,9 +36,7 @@ impl NodeFacts {
 
     pub(super) fn into_row(self) -> NodeRow {
         let of = NodeRef { node: self.name, incarnation: self.node.create_revision };
-        let mut row = NodeRow::new(of, self.node.value, self.draining, self.used);
-        row.cordoned = self.cordoned;
-        row
+        NodeRow { cordoned: self.cordoned, ..NodeRow::new(of, self.node.value, self.draining, self.used) }
     }
 
     /// Describes the node as a Flink task manager. JVM measurements are zero.

@@ -40,6 +40,6 @@ pub(crate) async fn promise(State(app): State<AppState>, request: Request) -> Re
     }
     Ok(respond::ok(&app.promises.with(|promises, now_ms| {
         leases.retain(|lease| promises.promise(*lease, now_ms));
-        Promised::new(promises.id().to_owned(), leases)
+        Promised { witness: promises.id().to_owned(), leases }
     })))
 }

@@ -56,8 +56,7 @@ pub async fn reconcilers(State(app): State<AppState>, request: Request) -> Resul
         None => fetch_results(&app, asked).await,
     }}))
     .await;
-    let mut all = Reconcilers::default();
-    all.unreachable = Some(Vec::new());
+    let mut all = Reconcilers { reconcilers: Vec::new(), unreachable: Some(Vec::new()) };
     for (asked, report) in asked.iter().zip(answers) {
         all.add(&asked.node, asked.role, report);
     }

@@ -35,10 +35,7 @@ pub(crate) async fn members(State(app): State<AppState>, request: Request) -> Re
         list.members = store.members(PROBE_TIMEOUT).await?.into_iter().map(row).collect();
         list.members.sort_by(|one, other| one.name.cmp(&other.name));
         for raised in with_deadline(store.alarms()).await? {
-            let mut alarm = StoreAlarm::default();
-            alarm.member = raised.member;
-            alarm.kind = raised.kind.to_owned();
-            list.alarms.push(alarm);
+            list.alarms.push(StoreAlarm { member: raised.member, kind: raised.kind.to_owned() });
         }
         let agreement = with_deadline(app.clock.agreement()).await?;
         list.clocks = agreement.map(|agreement| StoreClocks::new(agreement, cluster_member::now_ms()));
@@ -47,27 +44,29 @@ pub(crate) async fn members(State(app): State<AppState>, request: Request) -> Re
 }
 
 fn row(member: Member) -> StoreMember {
-    let mut row = StoreMember::default();
-    row.id = member.id;
-    row.name = member.name;
-    row.url = member.url;
-    row.is_voter = member.is_voter;
+    let row = StoreMember {
+        id: member.id,
+        name: member.name,
+        url: member.url,
+        is_voter: member.is_voter,
+        ..StoreMember::default()
+    };
     match member.status {
-        Err(error) => row.error = Some(error),
-        Ok(status) => {
-            row.leader = status.leader;
-            row.version = status.version;
-            row.feature_level = status.feature_level;
-            row.term = status.term;
-            row.applied = status.applied;
-            row.problems = status.errors;
-            row.quota = status.usage.quota;
-            row.settings = status.settings.and_then(|json| serde_json::from_str(&json).ok());
-            row.rejected_work = status.rejected_work;
-            row.security = status.security.and_then(|json| serde_json::from_str(&json).ok());
-        }
+        Err(error) => StoreMember { error: Some(error), ..row },
+        Ok(status) => StoreMember {
+            leader: status.leader,
+            version: status.version,
+            feature_level: status.feature_level,
+            term: status.term,
+            applied: status.applied,
+            problems: status.errors,
+            quota: status.usage.quota,
+            settings: status.settings.and_then(|json| serde_json::from_str(&json).ok()),
+            rejected_work: status.rejected_work,
+            security: status.security.and_then(|json| serde_json::from_str(&json).ok()),
+            ..row
+        },
     }
-    row
 }
 
 /// Reads Metastore's records as they are stored, like the console's pages of the store.
@@ -104,8 +103,7 @@ pub(crate) async fn ranges(State(app): State<AppState>, request: Request) -> Res
         }
         reply => reply?,
     };
-    let mut read = StorePages::default();
-    read.revision = reply.revision;
+    let mut read = StorePages { revision: reply.revision, pages: Vec::new() };
     for reply in reply.value.replies {
         if let OpReply::Range(range) = reply {
             read.pages.push(range.into());

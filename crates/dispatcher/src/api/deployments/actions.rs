@@ -73,13 +73,13 @@ async fn savepoint(app: &AppState, name: &str, query: &Query) -> Result<Response
     let record = read(app, name).await?.ok_or_else(|| no_deployment(name))?;
     let job = record.job().ok_or_else(|| Rejection::wrong_state(format!("deployment {name} has no job")))?;
     let id = query.get("request-id").map_or_else(|| format!("{:016x}", rand::random::<u64>()), Into::into);
-    let mut request = TakeSavepoint::new(job.clone(), id, now_ms());
-    request.dir.clone_from(&record.policy.savepoint_dir);
+    let dir = record.policy.savepoint_dir.clone();
+    let request = TakeSavepoint { job: job.clone(), id, stops: false, dir, now_ms: now_ms() };
     let (scope, status_route) =
         (Scope::default().and_key(&JobKey::new(job)), format!("GET /jobs/{job}/snapshots"));
     app.commit_only_write(&scope, &status_route, |view| request_savepoint(view, &request)).await?;
-    let mut changed = Changed::default();
-    (changed.generation, changed.starts_from) = (record.desired, record.describe_start());
+    let changed =
+        Changed { generation: record.desired, starts_from: record.describe_start(), ..Changed::default() };
     Ok(respond::ok(&changed))
 }
 

@@ -43,8 +43,8 @@ pub(super) async fn scale(
     let (scope, status_route) =
         (Scope::default().and_job(job).and_nodes(), format!("GET /deployments/{name}"));
     app.commit_only_write(&scope, &status_route, |view| request_rescale(view, job, &request)).await?;
-    let mut changed = Changed::default();
-    (changed.generation, changed.starts_from) = (record.desired, record.describe_start());
+    let mut changed =
+        Changed { generation: record.desired, starts_from: record.describe_start(), ..Changed::default() };
     if record.policy.autoscale.is_some_and(|autoscale| autoscale.mode == AutoscaleMode::Apply) {
         changed
             .warnings
@@ -99,9 +99,7 @@ mod tests {
     fn an_operator_is_named_by_its_id_its_name_or_a_unique_part() {
         let operators =
             [("1", "Source: orders -> parse"), ("2", "enrich"), ("3", "enrich again")].map(|(id, name)| {
-                let mut operator = OperatorSample::default();
-                (operator.id, operator.name) = (id.into(), name.into());
-                operator
+                OperatorSample { id: id.into(), name: name.into(), ..OperatorSample::default() }
             });
         for (text, expected) in [("3", "3"), ("enrich", "2"), (" ORDERS", "1")] {
             assert_eq!(find(&operators, text).unwrap(), expected);

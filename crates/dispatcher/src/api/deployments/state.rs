@@ -89,8 +89,7 @@ fn selection_of(parameters: SelectionParameters) -> Result<Selection, ApiError> 
             bad_request(format!("older-than: expected a duration such as 0s, 30m or 7d, found {text:?}"))
         })?,
     };
-    let mut selection = Selection::default();
-    selection.orphans = parameters.orphans == Some(true);
+    let mut selection = Selection { orphans: parameters.orphans == Some(true), ..Selection::default() };
     match &parameters.deployment {
         None => selection.others = Some(TimeLimit::from(min_age)),
         Some(name) => {

@@ -47,8 +47,9 @@ pub(crate) async fn take(
     let (query, actor) = (parameters_of(&request, &["stop", "dir", "request-id"])?, actor_of(&request));
     let job = job_id_in_path(&id).map_err(RestError::in_own_words)?;
     let id = query.get("request-id").map_or_else(|| format!("{:016x}", rand::random::<u64>()), Into::into);
-    let (key, mut request) = (JobKey::new(&job), TakeSavepoint::new(job.clone(), id, now_ms()));
-    (request.stops, request.dir) = (flag_of(&query, "stop")?, query.get("dir").map(Into::into));
+    let (stops, dir) = (flag_of(&query, "stop")?, query.get("dir").map(Into::into));
+    let request = TakeSavepoint { job: job.clone(), id, stops, dir, now_ms: now_ms() };
+    let key = JobKey::new(&job);
     let planner = |view: &View| actor.check(view, &key).and_then(|()| request_savepoint(view, &request));
     app.commit_only_write(&Scope::default().and_key(&key), &format!("GET /jobs/{job}/snapshots"), planner)
         .await?;

@@ -155,10 +155,7 @@ pub async fn on_node(
         let text = format!("there is no node {node}; {}", servers_line(&view)?);
         return Err(Rejection::not_found(text).into());
     }
-    let mut body = NodePackages::default();
-    (body.node, body.status, body.packages, body.disk_error) =
-        (node, status.to_owned(), packages, disk_error);
-    Ok(respond::ok(&body))
+    Ok(respond::ok(&NodePackages { node, status: status.to_owned(), packages, disk_error }))
 }
 
 /// One entry of a node's `GET /packages`.

@@ -50,7 +50,7 @@ pub async fn submit(State(app): State<AppState>, request: Request) -> Result<Res
     let script = set_statements(request.submission.jar.as_ref()).await?;
     warnings.extend(script.warnings(request.options.is_application()));
     let accepted = admit_detached(&app, request, permit).await?;
-    let body = Triggered::new(accepted.trigger.clone(), warnings);
+    let body = Triggered { request_id: accepted.trigger.clone(), warnings };
     let mut response = with_warnings(respond::ok(&body), &body.warnings);
     if !accepted.admitted.new {
         response.headers_mut().insert(IDEMPOTENCY_REPLAYED, HeaderValue::from_static("true"));

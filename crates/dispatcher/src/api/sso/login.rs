@@ -49,22 +49,26 @@ pub(crate) async fn start(State(app): State<AppState>, request: Request) -> Resu
     parameters_of(&request, &[])?;
     let wanted: LoginRequest = typed_body(request, MAX_BODY_BYTES).await?;
     let redirect = wanted.redirect_uri.as_deref().map(loopback_url).transpose()?;
-    let (client, ticket, mut started) =
-        (logins::client(&app).await?, Ticket::random(), LoginStarted::default());
-    started.proof.ticket = ticket.expose().to_owned();
-    if let Some(redirect) = redirect {
-        started.url = client.authorization_url(&ticket, redirect);
-        started.expires_in = BROWSER_SECONDS;
-        started.proof.redirect_uri = wanted.redirect_uri;
+    let (client, ticket) = (logins::client(&app).await?, Ticket::random());
+    let proof = LoginProof { ticket: ticket.expose().to_owned(), ..LoginProof::default() };
+    let started = if let Some(redirect) = redirect {
+        LoginStarted {
+            url: client.authorization_url(&ticket, redirect),
+            expires_in: BROWSER_SECONDS,
+            proof: LoginProof { redirect_uri: wanted.redirect_uri, ..proof },
+            ..LoginStarted::default()
+        }
     } else {
         let device = client.start_device(&ticket).await?;
         let complete = device.verification_uri_complete().map(|url| url.secret().clone());
-        started.url = complete.unwrap_or_else(|| device.verification_uri().to_string());
-        started.user_code = Some(device.user_code().secret().clone());
-        started.interval = device.interval().as_secs();
-        started.expires_in = device.expires_in().as_secs();
-        started.proof.device_code = Some(device.device_code().secret().clone());
-    }
+        LoginStarted {
+            url: complete.unwrap_or_else(|| device.verification_uri().to_string()),
+            user_code: Some(device.user_code().secret().clone()),
+            interval: device.interval().as_secs(),
+            expires_in: device.expires_in().as_secs(),
+            proof: LoginProof { device_code: Some(device.device_code().secret().clone()), ..proof },
+        }
+    };
     Ok(respond::ok(&started))
 }
 

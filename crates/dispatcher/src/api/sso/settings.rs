@@ -40,11 +40,11 @@ async fn check_exists<K: TypedKey + Sync>(app: &AppState, key: &K, missing: Stri
     responses((status = 200, description = "The settings", body = SsoSettings)))]
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     parameters_of(&request, &[])?;
-    let (view, mut settings) = (app.fresh(logins::scope()).await?, SsoSettings::default());
-    settings.provider = view.get(&provider_key())?.map(|stored| stored.value.settings);
-    settings.rules =
+    let view = app.fresh(logins::scope()).await?;
+    let provider = view.get(&provider_key())?.map(|stored| stored.value.settings);
+    let rules =
         view.all::<LoginRuleKey>()?.into_iter().map(|(key, rule)| (key.user, rule.value.settings)).collect();
-    Ok(respond::ok(&settings))
+    Ok(respond::ok(&SsoSettings { provider, rules }))
 }
 
 /// Sets the OpenID Connect provider that people sign in with.

@@ -84,8 +84,7 @@ async fn assess(app: &AppState) -> Result<Report, ApiError> {
     // The last known records say nothing about the present health.
     let view = if app.stale_ms().is_some() { None } else { view.ok().and_then(Result::ok) };
     let known = members.as_deref().unwrap_or_default();
-    let mut observed = Observed::default();
-    observed.replicas = known
+    let replicas = known
         .iter()
         .map(|it| {
             let problem = it.status.as_ref().ok().and_then(|status| status.problem(view.is_some()));
@@ -100,8 +99,12 @@ async fn assess(app: &AppState) -> Result<Report, ApiError> {
         .collect();
     let security = known.iter().filter_map(|member| member.status.as_ref().ok()?.security.as_deref());
     let security = security.filter_map(|json| serde_json::from_str::<SecurityStatus>(json).ok());
-    observed.replaced_hosts = security.flat_map(|status| status.replaced_hosts).collect();
-    observed.alarms = alarms.iter().flatten().map(|alarm| named(alarm, known)).collect();
+    let mut observed = Observed {
+        replicas,
+        replaced_hosts: security.flat_map(|status| status.replaced_hosts).collect(),
+        alarms: alarms.iter().flatten().map(|alarm| named(alarm, known)).collect(),
+        ..Observed::default()
+    };
     // A store that serves no read has other reasons.
     observed.alarms_error = alarms.err().filter(|_| view.is_some());
     observed.clocks = clocks.ok().and_then(Result::ok).flatten().unwrap_or_default();

@@ -34,8 +34,7 @@ async fn each_change_and_each_denial_is_one_line_without_a_token() {
     cluster.call("bob", "DELETE /run-async/t").await;
     cluster.submit("bob", "t", &jar, json!({})).await;
     // The audit line must have the connection's address, not `X-Forwarded-For`, and no token from the path or the query.
-    let mut peer = Peer::default();
-    peer.address = Some("127.0.0.2:7".parse().unwrap());
+    let peer = Peer { address: Some("127.0.0.2:7".parse().unwrap()), ..Peer::default() };
     let misplaced = cluster.request(ANONYMOUS, &format!("GET /jobs/{token}?access_token={token}&mode=x"));
     let mut shown =
         cluster.send(misplaced.header("x-forwarded-for", "127.0.0.9").extension(peer), ()).await.text;

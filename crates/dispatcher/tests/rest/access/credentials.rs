@@ -91,8 +91,7 @@ async fn failures_are_limited_by_address_without_blocking_valid_tokens() {
     let mut cluster = SecuredCluster::without_dispatchers().await;
     cluster.add_dispatcher_with(Arc::new(cluster.kv.clone()), |options| options.auth_max_failures = 2).await;
     let from = async |address: &str, user: &str, forwarded_for: &str| {
-        let mut peer = Peer::default();
-        peer.address = Some(address.parse().unwrap());
+        let peer = Peer { address: Some(address.parse().unwrap()), ..Peer::default() };
         let request = cluster.request(user, "GET /jars").header("x-forwarded-for", forwarded_for);
         cluster.send(request.extension(peer), ()).await
     };

@@ -178,10 +178,11 @@ impl SecuredCluster {
     /// Returns the connection of a client that has presented a certificate.
     pub fn peer_with(&self, name: &str, role: Option<Role>) -> Peer {
         let pem = std::fs::read(self.pki.issue(name, role).cert).unwrap();
-        let mut peer = Peer::default();
-        peer.is_tls = true;
-        peer.identity = Some(Arc::new(tls_kit::pki::inspect(&pem).unwrap().remove(0)));
-        peer
+        Peer {
+            is_tls: true,
+            identity: Some(Arc::new(tls_kit::pki::inspect(&pem).unwrap().remove(0))),
+            ..Peer::default()
+        }
     }
 
     pub async fn send(&self, request: http::request::Builder, body: impl Into<Body>) -> TestResponse {

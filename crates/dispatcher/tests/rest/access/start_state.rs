@@ -58,8 +58,8 @@ async fn earlier(Json(query): Json<Value>) -> Result<Json<Value>, http::StatusCo
 
 /// Mocks the listing of the state directory, which has one savepoint of the deleted deployment `old`.
 async fn list() -> Json<Value> {
-    let mut entry = records::pruning::StateEntry::default();
-    entry.path = format!("deployments/old/{SAVEPOINT}");
+    let entry =
+        records::pruning::StateEntry { path: format!("deployments/old/{SAVEPOINT}"), ..Default::default() };
     Json(json!({ "directory": "file:///state", "entries": [entry] }))
 }
 

@@ -220,8 +220,13 @@ impl Orders {
     }
 
     pub async fn request_savepoint(&self, job: &JobId) {
-        let mut request = TakeSavepoint::new(job.clone(), rand::random::<u64>().to_string(), now_ms());
-        request.dir.clone_from(&self.policy.savepoint_dir);
+        let request = TakeSavepoint {
+            job: job.clone(),
+            id: rand::random::<u64>().to_string(),
+            stops: false,
+            dir: self.policy.savepoint_dir.clone(),
+            now_ms: now_ms(),
+        };
         commit(&*self.cluster.kv, &Scope::jobs(), |view| request_savepoint(view, &request)).await.unwrap();
     }
 

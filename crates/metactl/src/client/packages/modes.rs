@@ -57,7 +57,12 @@ fn list_of(content: &Content, has_modes: bool) -> Result<FileList, Failure> {
     let mut list = FileList::default();
     for file in &content.files {
         let hash = file.blake3.parse().map_err(|error| Failure::usage(format!("{}: {error}", file.path)))?;
-        list.files.push(ListedFile::new(file.path.clone(), file.size, hash, file.executable));
+        list.files.push(ListedFile {
+            path: file.path.clone(),
+            size: file.size,
+            blake3: hash,
+            executable: file.executable,
+        });
     }
     // Sent even if it is empty: an older coordinator ignores `executable`, but rejects this field.
     list.directories = has_modes.then(|| content.directories.clone());

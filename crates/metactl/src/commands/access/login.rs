@@ -133,9 +133,7 @@ async fn exchange(globals: &Globals, user: &str) -> Result<SessionToken, Failure
     let mut bytes = Vec::new();
     std::io::stdin().take(MAX_TOKEN_BYTES + 1).read_to_end(&mut bytes)?;
     let text = process_kit::text::decode(&bytes).unwrap_or_default();
-    let mut request = Exchange::default();
-    request.user = user.to_owned();
-    request.token = process_kit::text::unquote(&text).to_owned();
+    let request = Exchange { user: user.to_owned(), token: process_kit::text::unquote(&text).to_owned() };
     if request.token.is_empty() || bytes.len() as u64 > MAX_TOKEN_BYTES {
         return Err(Failure::usage(format!(
             "pass the CI system's token on stdin, as text of at most {MAX_TOKEN_BYTES} bytes"
@@ -150,8 +148,7 @@ async fn in_browser(globals: &Globals, opener: &str, port: u16) -> Result<Sessio
             "failed to listen on 127.0.0.1:{port}: {error}; pass --callback-port or --device"
         ))
     })?;
-    let mut request = LoginRequest::default();
-    request.redirect_uri = Some(format!("http://{}/callback", listener.local_addr()?));
+    let request = LoginRequest { redirect_uri: Some(format!("http://{}/callback", listener.local_addr()?)) };
     let mut started = globals.client().start_login(&request).await?;
     eprintln!("Sign in with your browser. If none opens, go to:\n\n  {}\n", show::one_line(&started.url));
     let mut open = tokio::process::Command::new(opener);

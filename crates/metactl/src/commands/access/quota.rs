@@ -72,8 +72,7 @@ impl Quota {
     pub async fn run(self, globals: &Globals) -> CommandResult {
         match self {
             Self::Set { holder, memory, cpus, waiting } => {
-                let mut caps = Caps::default();
-                (caps.memory, caps.cpus, caps.waiting) = (memory, cpus, waiting.map(NonZeroU64::get));
+                let caps = Caps { memory, cpus, waiting: waiting.map(NonZeroU64::get) };
                 let set = globals.client().set_quota(holder.user()?, caps).await;
                 set.map_err(|failure| failure.with_check_command("quota list"))?;
                 show::done(globals, format!("set {}", describe(holder.user()?)))

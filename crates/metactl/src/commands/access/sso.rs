@@ -162,11 +162,13 @@ fn read_keys(file: &Path) -> Result<String, Failure> {
 
 impl Connect {
     fn settings(self) -> Result<ProviderSettings, Failure> {
-        let mut settings = ProviderSettings::default();
-        settings.issuer = self.issuer.trim().to_owned();
-        settings.ca = self.issuer_ca.as_deref().map(read_ca).transpose()?.flatten();
-        settings.client_id = self.client_id.trim().to_owned();
-        settings.client_secret_name = self.client_secret_name;
+        let mut settings = ProviderSettings {
+            issuer: self.issuer.trim().to_owned(),
+            ca: self.issuer_ca.as_deref().map(read_ca).transpose()?.flatten(),
+            client_id: self.client_id.trim().to_owned(),
+            client_secret_name: self.client_secret_name,
+            ..ProviderSettings::default()
+        };
         for (group, role) in self.roles {
             if settings.roles.insert(group.clone(), role).is_some_and(|other| other != role) {
                 return Err(Failure::usage(format!(
@@ -187,17 +189,18 @@ impl Connect {
 
 impl Trust {
     fn settings(&self) -> Result<RuleSettings, Failure> {
-        let mut settings = RuleSettings::default();
-        settings.issuer = self.issuer.trim().to_owned();
-        settings.ca = self.issuer_ca.as_deref().map(read_ca).transpose()?.flatten();
-        settings.keys = self.issuer_keys.as_deref().map(read_keys).transpose()?;
-        settings.audience = self.audience.trim().to_owned();
-        settings.claims = self.claims.iter().cloned().collect();
+        let settings = RuleSettings {
+            issuer: self.issuer.trim().to_owned(),
+            ca: self.issuer_ca.as_deref().map(read_ca).transpose()?.flatten(),
+            keys: self.issuer_keys.as_deref().map(read_keys).transpose()?,
+            audience: self.audience.trim().to_owned(),
+            claims: self.claims.iter().cloned().collect(),
+            role: self.role,
+            session_ttl: self.session_ttl.map_or(RuleSettings::default().session_ttl, Into::into),
+        };
         if settings.claims.len() < self.claims.len() {
             return Err(Failure::usage("--claim names a claim twice: a rule has one value for each"));
         }
-        settings.role = self.role;
-        settings.session_ttl = self.session_ttl.map_or(settings.session_ttl, Into::into);
         Ok(settings)
     }
 }

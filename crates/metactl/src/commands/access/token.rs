@@ -94,9 +94,12 @@ impl Create {
         if !self.inherit {
             globals.client().check_inheritance(&self.name, now_ms).await?;
         }
-        let mut request = NewToken::new(secret.clone(), &self.name, self.role, now_ms);
-        request.expires_at_ms = self.ttl.map(|ttl| now_ms + ttl.as_millis() as u64);
-        (request.created_by, request.is_additional) = (creator(globals), self.add);
+        let request = NewToken {
+            expires_at_ms: self.ttl.map(|ttl| now_ms + ttl.as_millis() as u64),
+            created_by: creator(globals),
+            is_additional: self.add,
+            ..NewToken::new(secret.clone(), &self.name, self.role, now_ms)
+        };
         globals.client().create_token(&request).await?;
         let mut created = json!({
             "token": secret.expose(), "id": secret.key().id, "name": self.name, "role": self.role,

@@ -34,8 +34,10 @@ impl Probe {
 
     /// Succeeds if the response has a 2xx status.
     pub async fn request(&self, timeout: Duration) -> Result<(), Failure> {
-        let mut options = TlsOptions::default();
-        options.ca = Setting::new("the CA file", self.trust.clone().unwrap_or_default());
+        let options = TlsOptions {
+            ca: Setting::new("the CA file", self.trust.clone().unwrap_or_default()),
+            ..TlsOptions::default()
+        };
         let tls = (!self.url.starts_with("http://")).then(|| Tls::load(options)).transpose();
         let tls = tls.map_err(|error| Failure::usage(error.to_string()))?;
         if let Some(tls) = &tls {

@@ -284,11 +284,12 @@ pub(in crate::commands) fn versions(
 }
 
 fn observed(census: &Census, serves: bool, alarms: Vec<(Alarm, String)>) -> Observed {
-    let mut observed = Observed::default();
-    (observed.replicas, observed.alarms) = (census.replicas(serves), alarms);
-    observed.replaced_hosts =
-        census.security.values().flat_map(|status| status.replaced_hosts.clone()).collect();
-    observed
+    Observed {
+        replicas: census.replicas(serves),
+        alarms,
+        replaced_hosts: census.security.values().flat_map(|status| status.replaced_hosts.clone()).collect(),
+        ..Observed::default()
+    }
 }
 
 /// Prints the verdict, and one line for each reason.

@@ -163,8 +163,8 @@ async fn check_clocks(globals: &Globals) -> Result<Vec<String>, Failure> {
 
 /// Returns a warning for each host that is overloaded, reports a fault, or has another value of a cluster-wide setting.
 fn check_hosts(census: Option<&Census>, view: &View) -> Result<Vec<String>, Failure> {
-    let mut observed = Observed::default();
-    observed.replicas = census.map(|census| census.replicas(true)).unwrap_or_default();
+    let replicas = census.map(|census| census.replicas(true)).unwrap_or_default();
+    let observed = Observed { replicas, ..Observed::default() };
     let reasons = [overloaded(&observed, Some(view))?, odd_hosts(&observed, view)?].concat();
     Ok(reasons.iter().map(|reason| show::one_line(&reason.text)).collect())
 }

@@ -146,14 +146,16 @@ impl ListOptions {
 impl Filters {
     /// Returns the conditions, with ages counted from now.
     pub fn resolve(&self) -> Filter {
-        let (mut filter, now_ms) = (Filter::default(), show::now_ms());
-        filter.state = self.state;
-        filter.labels.clone_from(&self.labels);
-        filter.submitter = self.submitter.clone().filter(|user| !user.is_empty());
-        filter.node = self.node.clone().filter(|node| !node.is_empty());
-        filter.since_ms = self.since.map(|time| time.resolve(now_ms));
-        filter.until_ms = self.until.map(|time| time.resolve(now_ms));
-        filter
+        let now_ms = show::now_ms();
+        Filter {
+            state: self.state,
+            labels: self.labels.clone(),
+            submitter: self.submitter.clone().filter(|user| !user.is_empty()),
+            node: self.node.clone().filter(|node| !node.is_empty()),
+            since_ms: self.since.map(|time| time.resolve(now_ms)),
+            until_ms: self.until.map(|time| time.resolve(now_ms)),
+            ..Filter::default()
+        }
     }
 }
 

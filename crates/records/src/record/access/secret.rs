@@ -17,13 +17,6 @@ pub struct Encrypted {
     pub ciphertext: String,
 }
 
-impl Encrypted {
-    /// Creates the value from its fields.
-    pub fn new(key_id: String, ciphertext: String) -> Self {
-        Self { key_id, ciphertext }
-    }
-}
-
 /// `/run-secret/<name>`: a value that runs refer to by name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Secret {

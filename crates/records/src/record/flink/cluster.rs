@@ -43,13 +43,6 @@ pub struct FlinkJob {
 
 fields!(FlinkJob with Creator {});
 
-impl FlinkJob {
-    /// Creates the record. `extra` comes from [`crate::ownership::Actor::stamp`].
-    pub fn new(submitted_at_ms: u64, extra: Extra) -> Self {
-        Self { submitted_at_ms, extra }
-    }
-}
-
 /// `/flink-leader/<clusterId>`: the JobManager that leads a Flink cluster. `integrations/flink-ha` writes it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FlinkLeader {

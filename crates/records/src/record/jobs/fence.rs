@@ -41,10 +41,3 @@ pub struct Witness {
     /// The base URL of its REST API.
     pub url: String,
 }
-
-impl Witness {
-    /// Creates a witness.
-    pub fn new(id: String, url: String) -> Self {
-        Self { id, url }
-    }
-}

@@ -147,10 +147,13 @@ impl RunTemplate {
     /// Returns the request that admits the run, while `holder` pins its packages.
     pub(crate) fn admission(&self, trigger: TriggerId, job: JobId, holder: JobId, tick: &Tick) -> Admission {
         let (stated, spec) = (self.stated.clone(), self.spec.clone());
-        let mut request = Admission::new(trigger, stated, job, spec, tick.dispatcher.clone(), tick.lease);
-        (request.options, request.requires) = (self.options.clone(), self.requires.clone());
-        (request.pin_holder, request.now_ms) = (Some(holder), tick.now_ms);
-        request.jar_name = Some(self.jar_name.clone());
-        request
+        Admission {
+            options: self.options.clone(),
+            requires: self.requires.clone(),
+            pin_holder: Some(holder),
+            now_ms: tick.now_ms,
+            jar_name: Some(self.jar_name.clone()),
+            ..Admission::new(trigger, stated, job, spec, tick.dispatcher.clone(), tick.lease)
+        }
     }
 }

@@ -14,7 +14,13 @@ fn without_checkpoints(config: Config) -> Model {
 
 /// Takes a savepoint as a user does, and returns its state.
 fn savepoint(model: &mut Model) -> u64 {
-    let request = TakeSavepoint::new(model.job_id(), "mine".into(), model.flink.now_ms);
+    let request = TakeSavepoint {
+        job: model.job_id(),
+        id: "mine".into(),
+        now_ms: model.flink.now_ms,
+        stops: false,
+        dir: None,
+    };
     model.world.must(|view| request_savepoint(view, &request));
     model.until(|model| !model.record().savepoints.is_empty());
     model.flink.min_start_state

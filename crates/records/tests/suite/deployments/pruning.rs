@@ -23,9 +23,7 @@ use crate::world::{admit_request, job};
 const FOREIGN: &str = "ffffffff00000001ffffffffffffffff";
 
 fn entry(path: &str) -> StateEntry {
-    let mut entry = StateEntry::default();
-    entry.path = path.to_owned();
-    entry
+    StateEntry { path: path.to_owned(), ..Default::default() }
 }
 
 fn checkpoints(job: impl std::fmt::Display) -> StateEntry {
@@ -34,9 +32,7 @@ fn checkpoints(job: impl std::fmt::Display) -> StateEntry {
 
 /// Selects the state of every deployment and run, at any age.
 fn all_but_orphans() -> Selection {
-    let mut selection = Selection::default();
-    selection.others = Some(Duration::ZERO.into());
-    selection
+    Selection { others: Some(Duration::ZERO.into()), ..Default::default() }
 }
 
 /// Also selects the state of the jobs that the store does not know.
@@ -176,8 +172,7 @@ fn files_that_a_remaining_checkpoint_shares_are_needed() {
     assert_eq!(model.statuses(&entries, &all_but_orphans()), [Needed, Needed, Needed, Needed, Orphaned]);
     assert_eq!(model.statuses(&entries, &all_with_orphans()), [Unused, Unused, Needed, Needed, Unused]);
     // This selection omits the orphan, which is below `runs/`, so the result has only four rows.
-    let mut one_deployment = Selection::default();
-    one_deployment.orphans = true;
+    let mut one_deployment = Selection { orphans: true, ..Default::default() };
     one_deployment.deployments.insert(key().name, Duration::ZERO.into());
     assert_eq!(
         model.statuses(&entries, &one_deployment),
@@ -258,9 +253,11 @@ fn a_deployment_with_many_jobs_prunes_none_early_and_the_old_ones_in_time() {
         model.flink.now_ms += HOUR;
     }
     for hours in [3, 10, 30] {
-        let mut selection = Selection::default();
-        selection.others = Some(Duration::from_millis(hours as u64 * HOUR).into());
-        selection.steady_ms = model.time_of(0).steady_ms;
+        let selection = Selection {
+            others: Some(Duration::from_millis(hours as u64 * HOUR).into()),
+            steady_ms: model.time_of(0).steady_ms,
+            ..Default::default()
+        };
         let statuses = model.statuses(&model.entries(), &selection);
         let kept = JOBS - statuses.iter().filter(|status| **status == Unused).count();
         // One job ends each hour. A job may be kept up to half as long again as requested, and the oldest go first.

@@ -21,7 +21,7 @@ const MARGIN_MS: u64 = 3_000;
 
 fn fence(of: &Proc) -> Fence {
     let mut fence = Fence::leased(of.lease, TTL_MS, MARGIN_MS);
-    fence.witnesses = vec![Witness::new("d/1".into(), "http://d".into())];
+    fence.witnesses = vec![Witness { id: "d/1".into(), url: "http://d".into() }];
     fence.outage_ms = 60_000;
     fence
 }
@@ -86,7 +86,7 @@ fn a_stranded_job_counts_as_waiting_until_its_node_is_declared_dead() {
 fn witnesses_need_not_promise_in_the_same_round() {
     let lease = 1;
     let mut fence = Fence::leased(lease, TTL_MS, MARGIN_MS);
-    fence.witnesses = ["a", "b"].map(|id| Witness::new(id.into(), id.into())).into();
+    fence.witnesses = ["a", "b"].map(|id| Witness { id: id.into(), url: id.into() }).into();
     fence.outage_ms = 60_000;
     let mut permit = Permit::new(fence, 0);
     // The deadline is 12 s (the TTL less the margin) after the older of the two witnesses' latest promises.
@@ -239,7 +239,7 @@ fn stored_fences_cordons_and_deadlines_keep_their_form() {
     assert_eq!(fence.lease, 7_587_890_123_456_789_012);
     assert_eq!(fence.valid_ms(), 12_000);
     assert_eq!(fence.outage_ms, 1_800_000);
-    assert_eq!(fence.witnesses, [Witness::new("d1/w".into(), "https://d1:8081".into())]);
+    assert_eq!(fence.witnesses, [Witness { id: "d1/w".into(), url: "https://d1:8081".into() }]);
     let stranded = read::<JobOwner>(include_str!("../../../testdata/job-owner-stranded.json"));
     assert_eq!(stranded.fence().unwrap().moves_at_ms, Some(1_767_227_400_000));
     assert!(read::<NodeDrain>(include_str!("../../../testdata/node-cordon.json")).is_cordon());

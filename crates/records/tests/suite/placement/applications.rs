@@ -36,7 +36,8 @@ pub fn reconcile(cluster: &Cluster) -> Vec<Due> {
     let (due, now_ms) = (Tracker::default().due(&cluster.world.view()).unwrap(), cluster.now_ms);
     for (id, step) in &due {
         let ui_key = 7;
-        let credential = Credential::new(Encrypted::new(KNOWN_KEY.into(), "ca".into()), "token");
+        let credential =
+            Credential::new(Encrypted { key_id: KNOWN_KEY.into(), ciphertext: "ca".into() }, "token");
         let inputs = Preparation::new(ui_key, Some(credential), now_ms);
         match step {
             Due::Prepare => cluster.world.must(|view| applications::prepare(view, id, &inputs)),

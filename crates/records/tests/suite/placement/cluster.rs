@@ -112,9 +112,11 @@ impl Cluster {
         let slots = u32::try_from(capacity.slots).unwrap();
         let server = self.world.server_with_slots(name, slots);
         let mut record = node(&[Role::Jobmaster], slots, &format!("{name}-{}", server.lease));
-        let mut offer = Offer::default();
-        offer.memory_bytes = capacity.memory_bytes;
-        offer.cpu_millis = capacity.cpu_millis;
+        let offer = Offer {
+            memory_bytes: capacity.memory_bytes,
+            cpu_millis: capacity.cpu_millis,
+            ..Default::default()
+        };
         record.set_offer(&offer);
         record.started_at_ms = self.now_ms;
         record.set_labels(&[("zone".to_owned(), zone.to_owned())].into());

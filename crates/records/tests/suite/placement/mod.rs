@@ -235,9 +235,15 @@ fn a_node_of_an_earlier_release_gets_no_job_with_a_requirement() {
 fn each_placement_checks_access_to_a_secret_and_seals_its_current_value() {
     let mut cluster = with_slots(1);
     let put = |cluster: &Cluster, key: &str, value: &str, allowed: &[&str]| {
-        let value = Encrypted::new(key.into(), value.into());
-        let mut request = PutSecret::new("db".into(), value, Actor::restricted("owner"), NOW_MS);
-        request.allowed = Some(allowed.iter().map(|user| (*user).to_owned()).collect());
+        let value = Encrypted { key_id: key.into(), ciphertext: value.into() };
+        let allowed = Some(allowed.iter().map(|user| (*user).to_owned()).collect());
+        let request = PutSecret {
+            name: "db".into(),
+            value,
+            allowed,
+            actor: Actor::restricted("owner"),
+            now_ms: NOW_MS,
+        };
         cluster.world.must(|view| secrets::put(view, &request));
     };
     let id = cluster.submit("u", Slots(1), json!({ "secretEnv": { "DB": "db" } }));
@@ -273,12 +279,13 @@ fn each_placement_checks_access_to_a_secret_and_seals_its_current_value() {
 fn an_old_secret_value_is_kept_until_the_jobs_that_may_have_it_have_ended() {
     let mut cluster = with_slots(1);
     let put = |cluster: &Cluster, value: &str| {
-        let request = PutSecret::new(
-            "db".into(),
-            Encrypted::new(KNOWN_KEY.into(), value.into()),
-            Actor::restricted("u"),
-            NOW_MS,
-        );
+        let request = PutSecret {
+            name: "db".into(),
+            value: Encrypted { key_id: KNOWN_KEY.into(), ciphertext: value.into() },
+            actor: Actor::restricted("u"),
+            now_ms: NOW_MS,
+            allowed: None,
+        };
         cluster.world.must(|view| secrets::put(view, &request));
     };
     // Deletes the old values that no job can have, and returns the number of values that remain.

@@ -61,8 +61,7 @@ impl Item {
         request_id: &RequestId,
     ) -> Result<Self, Failure> {
         Self::new(globals, file, |policy, run| {
-            let mut request = DeploymentRequest::default();
-            (request.policy, request.run) = (policy, run);
+            let request = DeploymentRequest { policy, run };
             Request::Deployment(Box::new(request), query, request_id.clone())
         })
         .await
@@ -70,8 +69,7 @@ impl Item {
 
     pub async fn schedule(globals: &Globals, file: JobFile<SchedulePolicy>) -> Result<Self, Failure> {
         Self::new(globals, file, |policy, run| {
-            let mut request = ScheduleRequest::default();
-            (request.policy, request.run) = (policy, run);
+            let request = ScheduleRequest { policy, run };
             Request::Schedule(Box::new(request))
         })
         .await

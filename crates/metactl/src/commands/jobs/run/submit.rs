@@ -119,17 +119,18 @@ impl Submit {
 
     /// Returns the request without its class path, which has to be deployed first.
     fn request(&self, trigger: &TriggerId, is_uploaded: bool) -> Result<RunRequest, Failure> {
-        let mut request = RunRequest::default();
-        request.trigger_id = Some(trigger.to_string());
-        request.jar_id = self.program.jar().filter(|_| is_uploaded).map(str::to_owned);
-        request.program_args_list = Some(self.program.arguments().to_vec()).filter(|args| !args.is_empty());
-        request.entry_class = self.class.clone();
-        request.parallelism = self.parallelism;
-        request.savepoint_path = self.savepoint.clone();
-        request.allow_non_restored_state = self.allow_non_restored_state.then_some(true);
-        request.flink_configuration = Some(self.settings.configuration()?).filter(|keys| !keys.is_empty());
-        request.options = self.options.parse()?;
-        Ok(request)
+        Ok(RunRequest {
+            trigger_id: Some(trigger.to_string()),
+            jar_id: self.program.jar().filter(|_| is_uploaded).map(str::to_owned),
+            program_args_list: Some(self.program.arguments().to_vec()).filter(|args| !args.is_empty()),
+            entry_class: self.class.clone(),
+            parallelism: self.parallelism,
+            savepoint_path: self.savepoint.clone(),
+            allow_non_restored_state: self.allow_non_restored_state.then_some(true),
+            flink_configuration: Some(self.settings.configuration()?).filter(|keys| !keys.is_empty()),
+            options: self.options.parse()?,
+            ..RunRequest::default()
+        })
     }
 }
 
