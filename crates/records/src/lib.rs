@@ -14,8 +14,7 @@
 //!
 //! | layer | modules |
 //! |---|---|
-//! | reports and repairs | `listing`, `export`, `live`, `health`, `invariants`, `budget`, `damaged`, `frozen`, `pruning`, `rights`, `inheritance`, `private_files`, `logins`, `teams` |
-//! | old forms | `migrations` |
+//! | reports and repairs | `listing`, `export`, `live`, `health`, `invariants`, `budget`, `damaged`, `frozen`, `pruning`, `rights`, `inheritance`, `private_files`, `logins`, `teams`, `migrations` |
 //! | controllers, which admit runs from a template | `deployments`, `schedules` |
 //! | runs | `runs`, with the run template |
 //! | jobs | `scaling`, `applications`, `progress`, `fencing`, `jobs`, with the scheduler |
