@@ -24,7 +24,7 @@ use process_kit::net::{BindError, Binding, Listen};
 use process_kit::serve::serve_with;
 use process_kit::{ConfigError, Metrics, Readiness, Rounds, Shutdown};
 use thiserror::Error;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::access::Gate;
@@ -36,6 +36,7 @@ use crate::reconcilers::applications::ApplicationReconciler;
 use crate::reconcilers::departures;
 use crate::reconcilers::deployments::DeploymentReconciler;
 use crate::reconcilers::evictions::Evictor;
+use crate::reconcilers::migrations::Migrator;
 use crate::reconcilers::packages::PackageReconciler;
 use crate::reconcilers::placement::PlacementReconciler;
 use crate::reconcilers::pruning::StatePruner;
@@ -306,7 +307,6 @@ fn app_state(
         rounds: Rounds::default(),
         queue: Arc::new(RunQueue::new(options.run_queue_max)),
         capacity: Arc::new(Capacity::new(options.run_submit_concurrent, metrics.overload().clone())),
-        submits: Arc::new(Semaphore::new(options.run_submit_concurrent as usize)),
         ending: shutdown.token(),
         options: Arc::new(options),
     })
@@ -345,6 +345,8 @@ fn spawn_reconcilers(app: &AppState, is_secured: bool, metrics: &Metrics, shutdo
         "secret sweeper",
         runner::run(app.clone(), SecretSweeper::new(app.clone()), views.clone(), shutdown.clone()),
     );
+    let migrator = Migrator::new(app.clone());
+    shutdown.spawn("migrations", runner::run(app.clone(), migrator, views.clone(), shutdown.clone()));
     let packages = PackageReconciler::new(app.clone());
     shutdown.spawn("package reconciler", runner::run(app.clone(), packages, views, shutdown.clone()));
 }

@@ -41,11 +41,11 @@ pub(crate) struct Login {
 
 impl Login {
     pub fn token(&self) -> SessionToken {
-        let mut session = SessionToken::default();
-        session.token = self.secret.expose().to_owned();
-        session.user.clone_from(&self.user.identity.user);
-        session.expires_at = self.expires_at_ms;
-        session
+        SessionToken {
+            token: self.secret.expose().to_owned(),
+            user: self.user.identity.user.clone(),
+            expires_at: self.expires_at_ms,
+        }
     }
 }
 
@@ -113,9 +113,6 @@ pub(crate) async fn of_person(app: &AppState, client: &Client, person: &SignedIn
     let scope = logins::login_scope(&account.name);
     let outcome =
         app.commit(&scope, "a new login", |view| logins::record_login(view, settings, &account)).await?;
-    if outcome.is_err() {
-        Box::pin(end_of_earlier_release(app, &account.name, &settings.issuer)).await?;
-    }
     create(app, outcome.map_err(rejected)?, &settings.issuer, settings.session_ttl).await
 }
 
@@ -195,30 +192,18 @@ pub(crate) async fn end_each(app: &AppState, keys: &[&SessionKey]) -> Result<(),
     .await
 }
 
-/// Ends a person's sessions of version 0.2.0. They have stored their role, so a rejected login cannot lower it.
-async fn end_of_earlier_release(app: &AppState, name: &str, issuer: &str) -> Result<(), ApiError> {
-    for (key, session) in logins::sessions(&app.fresh(logins::sessions_scope()).await?)? {
-        if session.attested().is_none()
-            && session.created_by == issuer
-            && users::key(&session.name) == users::key(name)
-        {
-            end(app, &key).await?;
-        }
-    }
-    Ok(())
-}
-
 /// Lists the people who have signed in or are linked.
 pub(crate) async fn people(app: &AppState) -> Result<People, ApiError> {
     let row = |key: LoginUserKey, user: &LoginUser| {
-        let (person, mut row) = (user.person.as_ref(), PersonRow::default());
-        row.user = person.map_or(key.name, |person| person.name.clone());
-        row.issuer = person.map(|person| person.issuer.clone());
-        row.subject = person.map(|person| person.subject.clone());
-        row.linked = user.linked;
+        let person = user.person.as_ref();
+        let row = PersonRow {
+            user: person.map_or(key.name, |person| person.name.clone()),
+            issuer: person.map(|person| person.issuer.clone()),
+            subject: person.map(|person| person.subject.clone()),
+            linked: user.linked,
+        };
         (person.is_some() || user.linked).then_some(row)
     };
-    let mut list = People::default();
-    list.people = records::teams::find(&StoreReader::new(app, Freshness::Linearizable), row).await?;
-    Ok(list)
+    let people = records::teams::find(&StoreReader::new(app, Freshness::Linearizable), row).await?;
+    Ok(People { people })
 }

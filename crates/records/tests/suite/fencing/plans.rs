@@ -21,7 +21,7 @@ const MARGIN_MS: u64 = 3_000;
 
 fn fence(of: &Proc) -> Fence {
     let mut fence = Fence::leased(of.lease, TTL_MS, MARGIN_MS);
-    fence.witnesses = vec![Witness::new("d/1".into(), "http://d".into())];
+    fence.witnesses = vec![Witness { id: "d/1".into(), url: "http://d".into() }];
     fence.outage_ms = 60_000;
     fence
 }
@@ -86,7 +86,7 @@ fn a_stranded_job_counts_as_waiting_until_its_node_is_declared_dead() {
 fn witnesses_need_not_promise_in_the_same_round() {
     let lease = 1;
     let mut fence = Fence::leased(lease, TTL_MS, MARGIN_MS);
-    fence.witnesses = ["a", "b"].map(|id| Witness::new(id.into(), id.into())).into();
+    fence.witnesses = ["a", "b"].map(|id| Witness { id: id.into(), url: id.into() }).into();
     fence.outage_ms = 60_000;
     let mut permit = Permit::new(fence, 0);
     // The deadline is 12 s (the TTL less the margin) after the older of the two witnesses' latest promises.
@@ -212,15 +212,15 @@ fn a_cordon_moves_no_job_and_a_drain_deadline_lets_batch_jobs_stay_until_then() 
     assert_eq!(leave(), [None, None]);
     assert_eq!(nodes::is_draining(&cluster.world.view(), "c"), Ok(true));
     let deadline_ms = 900;
-    cluster.world.must(|view| nodes::drain_until(view, "c", 1, deadline_ms));
+    cluster.world.must(|view| nodes::drain(view, "c", 1, Some(deadline_ms - 1)));
     cluster.world.must(|view| nodes::cordon(view, "c", 2));
     assert_eq!(leave(), [Some(deadline_ms), Some(0)], "a later cordon does not end the drain");
-    cluster.world.must(|view| nodes::drain(view, "c", 3));
+    cluster.world.must(|view| nodes::drain(view, "c", 3, None));
     assert_eq!(leave(), [Some(0), Some(0)]);
 
     // The deadline follows steady time, not the wall clock.
     let (start, duration_ms) = (Now { date_ms: 5_000, steady_ms: Some(100) }, 900);
-    cluster.world.must(|view| nodes::drain_within(view, "c", start, duration_ms));
+    cluster.world.must(|view| nodes::drain(view, "c", start, Some(duration_ms)));
     let must_leave = |now| nodes::must_leave(&cluster.world.view(), "c", &batch, now);
     assert!(!must_leave(Now { date_ms: u64::MAX, steady_ms: Some(999) }));
     assert!(must_leave(Now { date_ms: 0, steady_ms: Some(1_000) }));
@@ -239,7 +239,7 @@ fn stored_fences_cordons_and_deadlines_keep_their_form() {
     assert_eq!(fence.lease, 7_587_890_123_456_789_012);
     assert_eq!(fence.valid_ms(), 12_000);
     assert_eq!(fence.outage_ms, 1_800_000);
-    assert_eq!(fence.witnesses, [Witness::new("d1/w".into(), "https://d1:8081".into())]);
+    assert_eq!(fence.witnesses, [Witness { id: "d1/w".into(), url: "https://d1:8081".into() }]);
     let stranded = read::<JobOwner>(include_str!("../../../testdata/job-owner-stranded.json"));
     assert_eq!(stranded.fence().unwrap().moves_at_ms, Some(1_767_227_400_000));
     assert!(read::<NodeDrain>(include_str!("../../../testdata/node-cordon.json")).is_cordon());
