@@ -19,9 +19,6 @@ use crate::values::{Loaded, Lookup, Source, or_panic};
 use crate::version::{Content, Version, VersionId};
 use crate::versions::KeyVersions;
 
-/// The feature level from which every member computes [`Snapshot::hash_kv`] without the history.
-const LIVE_HASH_LEVEL: u32 = 5;
-
 /// An immutable view of the keyspace, including the history that is not compacted.
 #[derive(Clone)]
 pub struct Snapshot {
@@ -77,28 +74,9 @@ impl Snapshot {
         if is_older || has_filters(request) { all } else { all.min(wanted(request, limit_of(request))) }
     }
 
-    /// Hashes every retained version up to `revision`, including tombstones. The result is equal on all replicas with
-    /// the same compact revision. This walks the whole keyspace.
-    pub fn hash_at(&self, revision: Revision) -> Result<u64, Rejection> {
-        self.check_readable(revision)?;
-        let last = if revision > 0 { revision } else { self.revision };
-        let mut sum = Sum::default();
-        for (_, versions) in self.tree.ascend(None) {
-            let kept = versions.retained(self.compact_revision).iter();
-            let until = kept.take_while(|version| version.mod_revision() <= last);
-            until.for_each(|version| sum.add(of_version(&version.content())));
-        }
-        Ok(sum.value())
-    }
-
-    /// Computes the hash that `HashKV` returns in a cluster at `feature_level`. This walks the whole keyspace.
-    ///
-    /// It covers the keys that were live at `revision`, so no compaction changes it. While a member may run a version
-    /// that hashes the history too, it is [`Snapshot::hash_at`], so that all members still agree.
-    pub fn hash_kv(&self, revision: Revision, feature_level: u32) -> Result<u64, Rejection> {
-        if feature_level < LIVE_HASH_LEVEL {
-            return self.hash_at(revision);
-        }
+    /// Computes the hash that `HashKV` returns. It covers the keys that were live at `revision`, so no compaction changes
+    /// it. This walks the whole keyspace.
+    pub fn hash_kv(&self, revision: Revision) -> Result<u64, Rejection> {
         self.check_readable(revision)?;
         let revision = if revision > 0 { revision } else { self.revision };
         let mut sum = Sum::default();

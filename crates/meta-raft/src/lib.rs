@@ -61,7 +61,7 @@ pub use node::{Startup, start_member};
 pub use seams::net::{
     BoxFuture, Connection, Handshake, Incoming, Listener, MemberCertificate, Net, Secured, TcpNet,
 };
-pub use seams::workers::{Priority, Threads, Workers, blocking};
+pub use seams::workers::{Threads, Workers, blocking};
 pub use state::hook::{AppliedBatch, ApplyHook, NoHook};
 pub use types::member::{
     ChangeError, ChangeRejection, HTTPS, MAX_MEMBERS, Member, MemberChange, without_scheme,

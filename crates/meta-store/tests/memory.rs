@@ -19,7 +19,7 @@ fn peak_kib() -> u64 {
 #[test]
 fn writing_a_checkpoint_does_not_buffer_it_in_memory() {
     let dir = tempfile::tempdir().unwrap();
-    let generations = SledGenerations::open_dir(dir.path()).unwrap();
+    let generations = SledGenerations::open_dir(dir.path(), drop).unwrap();
     let mut records = (0..RECORDS).map(|number| Ok((number.to_be_bytes().to_vec(), vec![7; VALUE_BYTES])));
     let before = peak_kib();
     let no_metadata = &[];

@@ -61,3 +61,6 @@ pub const MAX_ENCODED_BYTES: usize = 16 * 1024 * 1024;
 /// | 6 | incremental checkpoints, with large values in files of their own |
 /// | 7 | the `watermark` file is required |
 pub const FEATURE_LEVEL: u32 = 7;
+/// The feature level that the binary of every member must support. What it adds needs no check of the cluster's level.
+/// A data directory of a lower level is raised to it when it is opened.
+pub const MIN_FEATURE_LEVEL: u32 = 7;

@@ -75,8 +75,8 @@ struct AfterEntry {
 #[derive(Default)]
 struct StateHistory {
     entries: Vec<AfterEntry>,
-    /// Every (revision, compact revision) that the store had, with the feature levels, which select the hash function.
-    feature_levels: BTreeMap<(Revision, Revision), BTreeSet<u32>>,
+    /// Every (revision, compact revision) that the store had.
+    revisions: BTreeSet<(Revision, Revision)>,
     /// For each compact revision, the last state before the next compaction.
     last_states: BTreeMap<Revision, Snapshot>,
 }
@@ -94,9 +94,7 @@ impl StateHistory {
             let on_wire = |kind| if kind == AlarmKind::Corrupt { CORRUPT } else { NO_SPACE };
             let alarms = core.alarms().iter().map(|alarm| (alarm.member, on_wire(alarm.kind))).collect();
             states.entries.push(AfterEntry { committed_at: entry.committed_at, alarms });
-            let level = core.cluster().map_or(0, |cluster| cluster.feature_level);
-            let revisions = (core.revision(), core.compact_revision());
-            states.feature_levels.entry(revisions).or_default().insert(level);
+            states.revisions.insert((core.revision(), core.compact_revision()));
             states.last_states.insert(core.compact_revision(), core.snapshot());
         }
         states
@@ -111,13 +109,12 @@ impl StateHistory {
         if *requested_revision > 0 && requested_revision != hash_revision {
             return Err(format!("asked for revision {requested_revision}: {message:?}"));
         }
-        let Some(levels) = self.feature_levels.get(&(*revision, *compact_revision)) else {
+        if !self.revisions.contains(&(*revision, *compact_revision)) {
             return Err(format!("the store never had this pair of revisions: {message:?}"));
-        };
+        }
         let state = &self.last_states[compact_revision];
-        let expected: Vec<_> =
-            levels.iter().map(|level| state.hash_kv(*hash_revision, *level).map(fold_to_u32)).collect();
-        let is_correct = expected.contains(&Ok(*hash));
+        let expected = state.hash_kv(*hash_revision).map(fold_to_u32);
+        let is_correct = expected == Ok(*hash);
         is_correct.then_some(()).ok_or_else(|| format!("expected {expected:?}: {message:?}"))
     }
 

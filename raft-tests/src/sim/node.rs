@@ -185,7 +185,6 @@ impl Node {
             // Values above `inline_bytes` move to disk. Each start picks both sizes at random; replicas may differ.
             inline_bytes: *self.rng.pick(&[16, 16, 1 << 10]),
             cache_bytes: *self.rng.pick(&[0, 8 << 10]),
-            incremental: self.start_count() > self.setting.boots_with_full_checkpoints,
         };
         raft.wal = WalOptions {
             segment_bytes: self.setting.segment_bytes,

@@ -26,8 +26,6 @@ pub struct Setting {
     pub disk: (Duration, Duration),
     /// Bytes of log that trigger a checkpoint.
     pub checkpoint_bytes: u64,
-    /// For this many starts, a replica writes full checkpoints (Raft snapshots). Later it writes incremental ones.
-    pub boots_with_full_checkpoints: u64,
     pub segment_bytes: u64,
     /// Whether the replicas' capacity is made small, and the second client host floods them in the liveness phase.
     pub is_flooded: bool,
@@ -71,7 +69,7 @@ impl Plan {
         let (heartbeat, election_min, election_max) = *rng.pick(&TIMINGS);
         let latency_max = *rng.pick(&[2, 5, 20]);
         let disk_max = *rng.pick(&[1, 3, 10]);
-        let mut setting = Setting {
+        let setting = Setting {
             names: (1..=replicas).map(|number| format!("r{number}")).collect(),
             late_founders: rng.fork("first start").one_in(4),
             heartbeat: ms(heartbeat),
@@ -79,7 +77,6 @@ impl Plan {
             latency: (ms(0), ms(latency_max)),
             disk: (Duration::from_micros(100), ms(disk_max)),
             checkpoint_bytes: *rng.pick(&[2 << 10, 4 << 10, 16 << 10]),
-            boots_with_full_checkpoints: u64::from(rng.fork("format").one_in(8)),
             segment_bytes: *rng.pick(&[8 << 10, 32 << 10]),
             is_flooded: false,
             tick: ms(2),
@@ -94,10 +91,6 @@ impl Plan {
         faults.extend(slow_transfer(&rng.fork("slow transfer"), replicas, fault_window));
         faults.extend(member_change(&rng.fork("replacement"), Kind::Replace, replicas, fault_window));
         faults.extend(member_change(&rng.fork("relocation"), Kind::Relocate, replicas, fault_window));
-        // Only incremental checkpoints have table files, so `DamagedTable` needs them from the first start.
-        if faults.iter().any(|planned| planned.kind == Kind::DamagedTable) {
-            setting.boots_with_full_checkpoints = 0;
-        }
         Self { setting, faults, with_jobs: rng.one_in(2), fault_window, liveness: None }
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use meta_raft::{BoxFuture, Priority, Workers};
+use meta_raft::{BoxFuture, Workers};
 
 use super::rng::SimRng;
 
@@ -50,7 +50,7 @@ impl SimWorkers {
 }
 
 impl Workers for SimWorkers {
-    fn dedicated(&self, _: &str, _: Priority, work: BoxFuture<'static, ()>) -> io::Result<()> {
+    fn dedicated(&self, _: &str, work: BoxFuture<'static, ()>) -> io::Result<()> {
         tokio::spawn(work);
         Ok(())
     }

@@ -127,7 +127,8 @@ impl Frozen {
         self.is_sound
     }
 
-    /// Exports the next records, as [`Core::export_step`] does. It needs no lock. Blocks on
+    /// Returns the next records in key order: about `max_bytes`, and at least one. The result is empty once the export
+    /// is complete. It needs no lock. Blocks on
     /// [stored values](crate#stored-values).
     pub fn step(&mut self, max_bytes: usize) -> Vec<Record> {
         or_panic(self.try_step(max_bytes))

@@ -1,6 +1,6 @@
 //! Exports the whole state at one log entry as sorted records, and imports it again.
 //!
-//! `freeze` pins the state by cloning the roots of its trees. `export_step` then walks the pinned trees while writes
+//! `freeze` pins the state by cloning the roots of its trees. `Frozen::step` then walks the pinned trees while writes
 //! continue. `import` rebuilds a state with the same hash, read results and watch history.
 
 mod export;
@@ -26,17 +26,6 @@ impl Core {
     /// dropped.
     pub fn freeze(&self) -> Frozen {
         Frozen::of(self)
-    }
-
-    /// Returns the next records in key order: about `max_bytes`, and at least one. The result is empty once the export
-    /// is complete. Equivalent to [`Frozen::step`].
-    pub fn export_step(&self, frozen: &mut Frozen, max_bytes: usize) -> Vec<Record> {
-        frozen.step(max_bytes)
-    }
-
-    /// Releases a pinned state. Equivalent to dropping it.
-    pub fn thaw(&self, frozen: Frozen) {
-        drop(frozen);
     }
 
     /// Reads the cluster id from the first record of a checkpoint. `None` if the record is not a valid header, or if

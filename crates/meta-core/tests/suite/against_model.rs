@@ -306,7 +306,7 @@ impl Harness {
 
     fn export_chunk(&mut self, bytes: usize) {
         let Some(mut checkpoint) = self.checkpoint.take() else { return };
-        let records = self.store.core.export_step(&mut checkpoint.frozen, bytes);
+        let records = checkpoint.frozen.step(bytes);
         if !records.is_empty() {
             checkpoint.records.extend(records);
             self.checkpoint = Some(checkpoint);

@@ -155,7 +155,7 @@ fn later_writes_do_not_change_a_frozen_state() {
     let mut store = sample();
     let expected = export_all(&store.core);
     let mut frozen = store.core.freeze();
-    let mut found = store.core.export_step(&mut frozen, 100);
+    let mut found = frozen.step(100);
     for n in 0..200 {
         let key = Bytes::from(format!("later/{n}"));
         store.run(Command::Put(PutRequest { key, ..PutRequest::default() })).unwrap();
@@ -165,14 +165,14 @@ fn later_writes_do_not_change_a_frozen_state() {
     store.run(Command::Compact(store.core.revision())).unwrap();
     store.core.sweep(usize::MAX); // Frees the compacted versions.
     loop {
-        let step = store.core.export_step(&mut frozen, 100);
+        let step = frozen.step(100);
         if step.is_empty() {
             break;
         }
         found.extend(step);
     }
     assert_eq!(found, expected);
-    store.core.thaw(frozen); // Releases the frozen state.
+    drop(frozen);
 }
 
 #[test]
@@ -190,7 +190,7 @@ fn deduplication_survives_a_checkpoint() {
 }
 
 /// An alarm's record key is the tag, the member id (8 bytes) and the kind. A checkpoint without alarms has
-/// no such record, so that a release that predates alarms can read the checkpoint.
+/// no such record.
 #[test]
 fn an_alarm_is_a_record_of_its_own() {
     const ALARM_TAG: u8 = 0x14;
@@ -215,25 +215,25 @@ fn an_alarm_is_a_record_of_its_own() {
 fn the_hash_of_a_revision_does_not_depend_on_freeing_compacted_versions() {
     let mut store = sample();
     let revision = store.core.revision();
-    let hash_at = |core: &Core, revision| core.snapshot().hash_at(revision).unwrap();
-    let original_hash = hash_at(&store.core, revision);
+    let hash_kv = |core: &Core, revision| core.snapshot().hash_kv(revision).unwrap();
+    let original_hash = hash_kv(&store.core, revision);
     store.run(put(b"later", "1")).unwrap();
-    assert_eq!(hash_at(&store.core, revision), original_hash, "later writes do not change the hash");
-    assert_ne!(hash_at(&store.core, 0), original_hash); // 0 means the newest revision.
+    assert_eq!(hash_kv(&store.core, revision), original_hash, "later writes do not change the hash");
+    assert_ne!(hash_kv(&store.core, 0), original_hash); // 0 means the newest revision.
     let other = Core::import(export_all(&store.core).into_iter()).unwrap();
-    assert_eq!(hash_at(&other, revision), original_hash);
+    assert_eq!(hash_kv(&other, revision), original_hash);
     store.run(Command::Compact(revision)).unwrap();
-    let unswept = hash_at(&store.core, revision);
+    let unswept = hash_kv(&store.core, revision);
     store.core.sweep(usize::MAX);
-    assert_eq!(hash_at(&store.core, revision), unswept);
-    assert!(store.core.snapshot().hash_at(revision - 1).is_err(), "a compacted revision");
-    assert!(store.core.snapshot().hash_at(revision + 2).is_err(), "a future revision");
+    assert_eq!(hash_kv(&store.core, revision), unswept);
+    assert!(store.core.snapshot().hash_kv(revision - 1).is_err(), "a compacted revision");
+    assert!(store.core.snapshot().hash_kv(revision + 2).is_err(), "a future revision");
 }
 
-/// `hash_kv` computes the response to etcd's `HashKV`. Its second argument is the *feature level*, the cluster's protocol
-/// version. The two snapshots have the same live keys, but only the first has their history.
+/// `hash_kv` computes the response to etcd's `HashKV`. The two snapshots have the same live keys, but only the first has
+/// their history.
 #[test]
-fn hash_kv_includes_the_history_only_below_feature_level_5() {
+fn hash_kv_does_not_include_the_history() {
     let mut store = sample();
     for value in ["1", "2"] {
         store.run(put(b"overwritten", value)).unwrap();
@@ -242,9 +242,7 @@ fn hash_kv_includes_the_history_only_below_feature_level_5() {
     let before = store.core.snapshot();
     store.run(Command::Compact(revision)).unwrap();
     let after = store.core.snapshot();
-    assert_eq!(before.hash_kv(revision, 5).unwrap(), after.hash_kv(revision, 5).unwrap());
-    assert_ne!(before.hash_kv(revision, 4), after.hash_kv(revision, 4));
-    assert_eq!(before.hash_kv(revision, 4), before.hash_at(revision));
+    assert_eq!(before.hash_kv(revision).unwrap(), after.hash_kv(revision).unwrap());
 }
 
 #[test]

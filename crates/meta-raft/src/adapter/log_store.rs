@@ -31,7 +31,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::flush_times::FlushTimes;
-use crate::seams::workers::{Priority, Workers, blocking};
+use crate::seams::workers::{Workers, blocking};
 use crate::state::election_hold::ElectionHold;
 use crate::types::payload::{decode_entry, encode_entry};
 use crate::types::{Entry, EntryPayload, LogId, Proposal, TypeConfig, Vote, log_id, term_of};
@@ -95,7 +95,7 @@ impl LogStore {
         let workers = parts.workers.clone();
         let (end, ended) = oneshot::channel();
         let flush = FlushLoop { parts, queue, flushed, _end: end };
-        workers.dedicated("log-flusher", Priority::Normal, Box::pin(flush.run()))?;
+        workers.dedicated("log-flusher", Box::pin(flush.run()))?;
         Ok((store, Flusher { waiters, ended }))
     }
 

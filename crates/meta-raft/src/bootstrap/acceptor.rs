@@ -1,6 +1,6 @@
 //! Persists this replica's part in forming a cluster, in the file `formation` of the data directory.
 //!
-//! The file has no effect once the log has an entry. Older binaries ignore it.
+//! The file has no effect once the log has an entry.
 
 use std::io;
 use std::path::{Path, PathBuf};

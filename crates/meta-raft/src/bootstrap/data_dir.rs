@@ -13,7 +13,6 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use meta_store::table::Tables;
 use meta_store::{
     DirectoryLock, Disk, DiskGenerations, Generations, Identity, IdentityError, SledGenerations, Wal,
 };
@@ -28,6 +27,7 @@ use super::ownership::Files;
 use super::recover::{self, OnDisk, Start};
 use super::restore::random_id;
 use super::staging::RESTORING;
+use super::upgrade;
 use super::wal_dir::{self, Dirs};
 use crate::checkpoint::error::CheckpointError;
 use crate::checkpoint::storage::Storage;
@@ -245,6 +245,8 @@ fn open(options: &RaftOptions, wal_dir: Option<&Path>, seams: &Seams) -> Result<
     };
     Files { options, identity: &identity, wal: &wal, generations: &*storage.generations }.check()?;
     wal.keep_watermark(watermark).map_err(|e| failed(&e))?;
+    upgrade::mark(disk, dir, &identity).map_err(from_identity)?;
+    wal.reuse_segments();
     let candidacy = Candidacy::load(disk, dir).map_err(|e| failed(&e))?;
     let mut log_disk = None;
     if let Some((dirs, locked)) = separate {
@@ -295,13 +297,11 @@ pub(crate) fn open_storage(
     let checkpoint_dir = dir.join(CHECKPOINT_DIR);
     let generations: Arc<dyn Generations> = match options.kind {
         CheckpointKind::Sled => {
-            Arc::new(SledGenerations::open_dir_with(&checkpoint_dir, move |took| commit_times.record(took))?)
+            Arc::new(SledGenerations::open_dir(&checkpoint_dir, move |took| commit_times.record(took))?)
         }
         CheckpointKind::Disk => Arc::new(DiskGenerations::open_dir(disk.clone(), &checkpoint_dir)?),
     };
-    let tables = Tables::open_dir(disk, &dir.join(TABLE_DIR))?;
-    // Releases up to feature level 6 renamed a table for one damaged record.
-    tables.reinstate()?;
+    let tables = upgrade::open_tables(disk, &dir.join(TABLE_DIR))?;
     Ok(Storage::new(generations, tables, options))
 }
 

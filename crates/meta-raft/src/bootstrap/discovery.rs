@@ -1,7 +1,6 @@
 //! Implements the requests with which replicas find out what their peers know about them and the cluster.
 //!
-//! A connection carries one request and one response. A peer that rejects [`PROTOCOL_OF_FORMATION`] is asked with
-//! [`PROTOCOL`] instead, whose response has no cluster id and no feature level.
+//! A connection carries one request and one response.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -21,8 +20,7 @@ use crate::seams::net::MemberCertificate;
 use crate::transport::certificate::{reject, require_name};
 use crate::transport::frame::{self, Outgoing};
 use crate::transport::link::{self, Stream, ask};
-use crate::transport::message::{Hello, MAGIC, PROTOCOL, PROTOCOL_OF_FORMATION, Purpose};
-use crate::transport::peer_error::PeerError;
+use crate::transport::message::{Hello, MAGIC, PROTOCOL_OF_FORMATION, Purpose};
 use crate::types::member::{MAX_MEMBERS, Member};
 use crate::types::member_record::MemberV1;
 
@@ -102,14 +100,15 @@ enum FormationRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PeerView {
     pub(crate) response: DiscoveryResponse,
-    /// The peer's cluster; 0 if it has none or does not report it.
+    /// The peer's cluster; 0 if it has none, or may still give it up.
     pub(crate) cluster_id: u64,
     /// True if the peer votes on formations.
     pub(crate) by_majority: bool,
-    /// The feature level of its binary; 0 if it does not report it.
+    /// The feature level of its binary.
     pub(crate) level: u32,
 }
 
+#[cfg(test)]
 impl From<DiscoveryResponse> for PeerView {
     fn from(response: DiscoveryResponse) -> Self {
         Self { response, cluster_id: 0, by_majority: false, level: 0 }
@@ -233,7 +232,7 @@ impl Discovery {
     pub(crate) fn record_level(&self, id: u64, level: u32) {
         let mut levels = self.levels.lock();
         // Bounded, because a peer reports a new id each time that its directory is wiped.
-        if level > 0 && levels.len() < 4 * MAX_MEMBERS {
+        if levels.len() < 4 * MAX_MEMBERS {
             levels.insert(id, level);
         }
     }
@@ -264,49 +263,36 @@ impl Discovery {
     }
 }
 
-/// Responds to a request of the given protocol version. A caller with a `certificate` may ask only about itself, and
+/// Responds to a request. A caller with a `certificate` may ask only about itself, and
 /// propose a formation only if `cluster.initial` names it.
 pub(crate) async fn respond(
     stream: &mut Stream,
     discovery: &Discovery,
-    protocol: u32,
     certificate: Option<&dyn MemberCertificate>,
 ) -> io::Result<()> {
     let Some(frame) = frame::read_short(stream).await? else { return Ok(()) };
-    let response = if protocol == PROTOCOL_OF_FORMATION {
-        match frame.head::<FormationRequest>()? {
-            FormationRequest::Probe { caller, cluster_id, level } => {
-                require_name(certificate, &caller.member.name)?;
-                match cluster_id {
-                    0 => discovery.record_level(caller.id, level),
-                    _ => discovery.report_other_cluster(&caller, cluster_id),
-                }
-                Outgoing::new(&discovery.view(&caller).await, vec![])?
+    let response = match frame.head::<FormationRequest>()? {
+        FormationRequest::Probe { caller, cluster_id, level } => {
+            require_name(certificate, &caller.member.name)?;
+            match cluster_id {
+                0 => discovery.record_level(caller.id, level),
+                _ => discovery.report_other_cluster(&caller, cluster_id),
             }
-            FormationRequest::Vote { to, request } => {
-                if let Some(certificate) = certificate
-                    && !discovery.me.lists(certificate)
-                {
-                    return Err(reject(
-                        certificate,
-                        "cluster.initial does not name the proposer of a formation",
-                    ));
-                }
-                let is_acceptor = to == discovery.me.id && discovery.cluster.read().cluster_id == 0;
-                let reply = match is_acceptor {
-                    true => discovery.acceptor.vote(request).await.map_err(io::Error::other)?,
-                    false => None,
-                };
-                Outgoing::new(&reply, vec![])?
-            }
+            Outgoing::new(&discovery.view(&caller).await, vec![])?
         }
-    } else {
-        let caller = frame.head::<Candidate>()?;
-        require_name(certificate, &caller.member.name)?;
-        let view = discovery.view(&caller).await;
-        // The caller would take `Empty` as a promise to form no cluster without it.
-        let may_form = view.by_majority && view.cluster_id == 0;
-        Outgoing::new(&if may_form { DiscoveryResponse::Starting } else { view.response }, vec![])?
+        FormationRequest::Vote { to, request } => {
+            if let Some(certificate) = certificate
+                && !discovery.me.lists(certificate)
+            {
+                return Err(reject(certificate, "cluster.initial does not name the proposer of a formation"));
+            }
+            let is_acceptor = to == discovery.me.id && discovery.cluster.read().cluster_id == 0;
+            let reply = match is_acceptor {
+                true => discovery.acceptor.vote(request).await.map_err(io::Error::other)?,
+                false => None,
+            };
+            Outgoing::new(&reply, vec![])?
+        }
     };
     frame::write(stream, &response).await?;
     stream.flush().await
@@ -325,31 +311,21 @@ impl Client<'_> {
     pub(crate) async fn probe(&self, addr: &str, cluster_id: u64) -> io::Result<PeerView> {
         let request = FormationRequest::Probe { caller: self.me.clone(), cluster_id, level: FEATURE_LEVEL };
         let timeout = 2 * self.options.timing.connect;
-        let is_revoked = |error: &io::Error| {
-            matches!(PeerError::of(error), Some(PeerError::Replaced(..) | PeerError::Removed(_)))
-        };
         // A peer reads nothing but the hello of a revoked certificate.
-        let hello = Hello { cluster_id, ..self.hello(PROTOCOL_OF_FORMATION) };
-        match self.call(hello, addr, &request, timeout).await {
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied && !is_revoked(&error) => self
-                .call::<DiscoveryResponse>(self.hello(PROTOCOL), addr, self.me, timeout)
-                .await
-                .map(PeerView::from),
-            view => view,
-        }
+        self.call(Hello { cluster_id, ..self.hello() }, addr, &request, timeout).await
     }
 
     /// Sends a request to the acceptor `to`. Returns `None` if it did not vote.
     pub(crate) async fn vote(&self, to: u64, addr: &str, request: paxos::Request) -> Option<paxos::Reply> {
         let request = FormationRequest::Vote { to, request };
-        self.call(self.hello(PROTOCOL_OF_FORMATION), addr, &request, VOTE_TIMEOUT).await.unwrap_or(None)
+        self.call(self.hello(), addr, &request, VOTE_TIMEOUT).await.unwrap_or(None)
     }
 
     /// Returns the hello of a discovery connection.
-    pub(crate) fn hello(&self, protocol: u32) -> Hello {
+    pub(crate) fn hello(&self) -> Hello {
         Hello {
             magic: MAGIC,
-            protocol,
+            protocol: PROTOCOL_OF_FORMATION,
             purpose: Purpose::Discovery,
             cluster_id: 0,
             cluster_name: self.options.cluster_name.clone(),

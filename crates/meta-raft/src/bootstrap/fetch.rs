@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use meta_core::Version;
 use meta_store::{Generation, Position, Wal};
@@ -17,7 +18,7 @@ use super::recover::Start;
 use crate::checkpoint::copies::Search;
 use crate::checkpoint::error::CheckpointError;
 use crate::checkpoint::extra::decode_extra;
-use crate::checkpoint::receive::{self, Receiver};
+use crate::checkpoint::receive;
 use crate::checkpoint::remains::Remains;
 use crate::checkpoint::storage::Storage;
 use crate::checkpoint::store::Checkpoints;
@@ -98,13 +99,12 @@ pub(crate) async fn checkpoint(
     // Nothing is running yet, so the checkpoint store needs no state.
     let empty = Arc::new(State::new(meta_core::Core::new(), StoredMembership::default()));
     let checkpoints = Arc::new(Checkpoints::new(workers.clone(), storage.clone(), empty, None, None));
-    let receiver = Receiver { checkpoints, silence: options.timing.install };
     let mut backoff = Policy::SESSION.start_seeded(peers.me.member_id);
     let newest = move || damaged.into_iter().find_map(|generation| Repair::of(&files, generation));
     let mut repair = blocking(&**workers, newest).await.map_err(thread_failed)?;
     for round in 0u32.. {
         if let Some(pending) = &mut repair {
-            pending.search.ask_peers(peers, addrs, pending.generation.position.index).await;
+            pending.search.ask_peers(peers, addrs).await;
         }
         if let Some(complete) = repair.take_if(|pending| pending.search.wanted.is_empty()) {
             let storage = storage.clone();
@@ -115,7 +115,7 @@ pub(crate) async fn checkpoint(
             }
         }
         for addr in addrs {
-            match fetch_from(peers, &receiver, addr, purged.index).await {
+            match fetch_from(peers, &checkpoints, addr, purged.index, options.timing.install).await {
                 Ok(start) => return Ok(start),
                 Err(error) if round % LOG_EVERY == 0 => tracing::warn!(
                     addr,
@@ -168,26 +168,27 @@ impl Repair {
 }
 
 /// Fetches from one peer, and resumes after interruptions. Another peer would start from the beginning, so this one
-/// is retried without progress for as long as the transfer has taken so far, up to the receiver's silence limit.
+/// is retried without progress for as long as the transfer has taken so far, up to `max_stall`.
 pub(crate) async fn fetch_from(
     peers: &Peers,
-    receiver: &Receiver,
+    checkpoints: &Arc<Checkpoints>,
     addr: &str,
     at_least: u64,
+    max_stall: Duration,
 ) -> io::Result<Start> {
     let mut backoff = Policy::CONNECTION.start_seeded(peers.me.member_id);
     let began = Instant::now();
     let mut retry_until = began;
     loop {
-        let before = receiver.checkpoints.partial();
-        let error = match attempt(peers, receiver, addr, at_least).await {
+        let before = checkpoints.partial();
+        let error = match attempt(peers, checkpoints, addr, at_least).await {
             Ok(start) => return Ok(start),
             Err(error) => error,
         };
-        let after = receiver.checkpoints.partial();
+        let after = checkpoints.partial();
         if after.is_some() && after != before {
             tracing::warn!(addr, %error, "checkpoint transfer was interrupted; reconnecting to resume it");
-            retry_until = Instant::now() + began.elapsed().min(receiver.silence);
+            retry_until = Instant::now() + began.elapsed().min(max_stall);
             backoff.reset();
         } else if after.is_none() || Instant::now() >= retry_until {
             return Err(error);
@@ -196,27 +197,23 @@ pub(crate) async fn fetch_from(
     }
 }
 
-async fn attempt(peers: &Peers, receiver: &Receiver, addr: &str, at_least: u64) -> io::Result<Start> {
-    let (stream, resumable) = transfer::connect(peers, Purpose::FetchCheckpoint, 0, addr).await?;
+async fn attempt(
+    peers: &Peers,
+    checkpoints: &Arc<Checkpoints>,
+    addr: &str,
+    at_least: u64,
+) -> io::Result<Start> {
+    let stream = peers.open(&peers.me.hello(Purpose::FetchCheckpoint, 0), addr).await?;
     let (mut reader, mut writer) = tokio::io::split(stream);
-    if resumable {
-        let partial = receiver.checkpoints.partial().map(|(fingerprint, _)| fingerprint);
-        transfer::write_message(&mut writer, &Fetch { at_least, partial }).await?;
-    } else {
-        transfer::write_message(&mut writer, &at_least).await?;
-    }
+    let partial = checkpoints.partial().map(|(fingerprint, _)| fingerprint);
+    transfer::write_message(&mut writer, &Fetch { at_least, partial }).await?;
     let offer = receive::read_offer(&mut reader).await?;
     let offer = offer.ok_or_else(|| io::Error::other("the peer has no checkpoint that is recent enough"))?;
     if offer.start.position().index < at_least {
         return Err(io::Error::other("the peer's checkpoint is older than the start of this replica's log"));
     }
     let never = std::future::pending();
-    let (data, _) = if resumable {
-        receiver.receive(&mut reader, &mut writer, offer, never).await?
-    } else {
-        // A sender of protocol 1 reads no keep-alives, and would reset the connection if it closed with some unread.
-        receiver.receive(&mut reader, &mut tokio::io::sink(), offer, never).await?
-    };
+    let (data, _) = Box::pin(receive::receive(checkpoints, &mut reader, &mut writer, offer, never)).await?;
     let (Some(generation), Some(loaded)) = data.into_parts() else {
         return Err(io::Error::other("the received checkpoint is empty"));
     };

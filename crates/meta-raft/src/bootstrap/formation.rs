@@ -33,7 +33,6 @@ use super::restore::random_id;
 use crate::config::{InitialMember, JoinOptions, RaftOptions, Seams, check_initial_members};
 use crate::error::StartError;
 use crate::membership::admission::{self, AdmissionRequest, AdmissionResponse};
-use crate::transport::message::PROTOCOL;
 use crate::transport::peer_error::PeerError;
 use crate::types::member_record::MemberV1;
 
@@ -325,7 +324,7 @@ impl<'a> Forming<'a> {
     async fn claim_as(&self, peer: &InitialMember, advertised: MemberV1) -> Result<Progress, StartError> {
         let Client { options, seams, me } = self.client;
         let request = AdmissionRequest::Admit { nonce: me.id, advertised, level: FEATURE_LEVEL };
-        let (hello, connect) = (self.client.hello(PROTOCOL), options.timing.connect);
+        let (hello, connect) = (self.client.hello(), options.timing.connect);
         let name = &peer.name;
         Ok(match admission::call(seams.net.as_ref(), hello, &peer.peer_addr, connect, &request).await {
             Ok(AdmissionResponse::Member { id, cluster_id }) => Ok(Decision::Join { id, cluster_id }),

@@ -10,13 +10,11 @@ use meta_store::wal::{Inspection, Watermark};
 use meta_store::{Generation, Identity, LogEntry, Wal};
 
 use super::ownership::{self, membership_of};
+use super::upgrade;
 use crate::config::{RaftOptions, Seams};
 use crate::error::StartError;
 use crate::types::payload::decode_entry;
 use crate::types::{EntryPayload, Membership};
-
-/// The feature level from which every data directory has a watermark.
-const HAS_WATERMARK: u32 = 7;
 
 /// Opens the log in `log_dir`. `member` is the identity, if the replica has joined a cluster. The caller passes the
 /// watermark to the log once it has checked whose log this is. Blocks.
@@ -30,9 +28,10 @@ pub(super) fn open(
     let (disk, dir) = (seams.disk.clone(), options.data_dir.as_path());
     let failed =
         |why: &dyn Display| StartError::Disk { dir: dir.display().to_string(), why: why.to_string() };
-    let is_required = Identity::marked_level(&*disk, dir) >= HAS_WATERMARK;
     let mut watermark = match member {
-        Some(_) => Watermark::read(disk.clone(), dir, is_required).map_err(|e| failed(&e))?,
+        Some(_) => {
+            Watermark::read(disk.clone(), dir, upgrade::has_watermark(&*disk, dir)).map_err(|e| failed(&e))?
+        }
         None => Watermark::new(disk.clone(), dir),
     };
     // Checked before the log is opened, which creates it. Without its directory, it may only have been moved.

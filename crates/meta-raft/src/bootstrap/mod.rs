@@ -16,4 +16,5 @@ pub(crate) mod recover;
 pub(crate) mod restore;
 pub(crate) mod salvage;
 pub(crate) mod staging;
+mod upgrade;
 pub(crate) mod wal_dir;

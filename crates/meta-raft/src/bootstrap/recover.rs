@@ -16,6 +16,7 @@ use std::sync::Arc;
 use meta_core::Core;
 use meta_store::{Generation, Position, Wal, WalError};
 
+use super::upgrade;
 use crate::checkpoint::error::CheckpointError;
 use crate::checkpoint::storage::{Loaded, Storage, TableSets};
 use crate::checkpoint::store;
@@ -27,13 +28,13 @@ pub(crate) struct Start {
     pub(crate) core: Core,
     pub(crate) membership: StoredMembership,
     pub(crate) newest: Option<(Generation, StoredMembership)>,
-    /// The tables of `newest`, if it is incremental.
+    /// The tables of `newest`.
     pub(crate) tables: Option<Arc<TableSets>>,
 }
 
 impl Start {
     pub(crate) fn of(generation: Generation, Loaded { core, membership, tables }: Loaded) -> Self {
-        Self { core, newest: Some((generation, membership.clone())), membership, tables }
+        Self { core, newest: Some((generation, membership.clone())), membership, tables: Some(tables) }
     }
 }
 
@@ -58,8 +59,8 @@ pub(crate) fn from_disk(wal: &Wal, storage: &Storage) -> Result<OnDisk, Checkpoi
             );
             continue;
         }
-        match storage.load(&generation) {
-            Ok(loaded) => {
+        match upgrade::load(storage, &generation) {
+            Ok((generation, loaded)) => {
                 remove_damaged(storage, &damaged)?;
                 return Ok(OnDisk::Start(Box::new(Start::of(generation, loaded))));
             }

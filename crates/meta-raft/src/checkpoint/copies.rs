@@ -8,31 +8,24 @@
 //!                     <--    Found{id} (tail: the record of the version, then that of the value)  ...
 //!                     <--    End
 //! ```
-//!
-//! A peer that rejects the protocol is asked for its checkpoint instead, of which only these records are wanted.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
 use meta_core::{Snapshot, Version};
 use meta_store::Wal;
 use meta_store::table::{Kind, RecordId, Table};
 use meta_types::{Command, Op};
 use serde::{Deserialize, Serialize};
 
-use super::receive::read_offer;
 use super::storage::{READ_BYTES, Storage};
-use super::transfer::{
-    self, Fetch, LISTED_BYTES, ReceiverMessage, SILENCE, SenderMessage, invalid, read_frame,
-    with_keep_alives, write_frame, write_message,
-};
+use super::transfer::{LISTED_BYTES, SILENCE, read_frame, with_keep_alives, write_frame, write_message};
 use crate::seams::workers::{Workers, blocking};
 use crate::transport::link::Stream;
 use crate::transport::message::{Hello, PROTOCOL_OF_REPAIR, Purpose};
-use crate::transport::peer_error::PeerError;
 use crate::transport::peers::Peers;
 use crate::types::EntryPayload;
 use crate::types::payload::{decode_batch, decode_entry};
@@ -177,21 +170,14 @@ impl Search {
         }
     }
 
-    /// Asks each peer in turn for what is still wanted. The damaged records belong to the checkpoint at `index`. Returns
-    /// the errors of the peers that did not respond.
-    pub(crate) async fn ask_peers(&mut self, peers: &Peers, addrs: &[String], index: u64) -> Vec<String> {
+    /// Asks each peer in turn for what is still wanted. Returns the errors of the peers that did not respond.
+    pub(crate) async fn ask_peers(&mut self, peers: &Peers, addrs: &[String]) -> Vec<String> {
         let mut errors = Vec::new();
         for addr in addrs {
             if self.wanted.is_empty() {
                 break;
             }
-            let asked = match self.ask(peers, addr).await {
-                Err(error) if matches!(PeerError::of(&error), Some(PeerError::UnknownProtocol(_))) => {
-                    self.take_from_checkpoint(peers, addr, index).await
-                }
-                asked => asked,
-            };
-            errors.extend(asked.err().map(|error| format!("{addr}: {error}")));
+            errors.extend(self.ask(peers, addr).await.err().map(|error| format!("{addr}: {error}")));
         }
         errors
     }
@@ -220,53 +206,6 @@ impl Search {
                     Response::End => break,
                 }
             }
-        }
-        Ok(())
-    }
-
-    /// Receives a checkpoint at or above `index` as if this replica had everything but the wanted records.
-    async fn take_from_checkpoint(&mut self, peers: &Peers, addr: &str, index: u64) -> io::Result<()> {
-        let (mut stream, true) = transfer::connect(peers, Purpose::FetchCheckpoint, 0, addr).await? else {
-            return Ok(());
-        };
-        write_message(&mut stream, &Fetch { at_least: index, partial: None }).await?;
-        if !read_offer(&mut stream).await?.is_some_and(|offer| offer.is_incremental) {
-            return Ok(());
-        }
-        write_message(&mut stream, &ReceiverMessage::Resume(0)).await?;
-        let (mut due, mut received) = (VecDeque::new(), BTreeMap::<RecordId, Records>::new());
-        while !self.wanted.is_empty() {
-            let mut frame = read_frame(&mut stream, SILENCE).await?;
-            match frame.head()? {
-                SenderMessage::List { are_values } => {
-                    let kind = if are_values { Kind::Values } else { Kind::Versions };
-                    let mut bits = vec![0; (frame.tail.len() / LISTED_BYTES).div_ceil(8)];
-                    for (bit, entry) in frame.tail.as_chunks::<LISTED_BYTES>().0.iter().enumerate() {
-                        let mut entry = entry.as_slice();
-                        let id = (entry.get_i64_le(), entry.get_u64_le());
-                        if self.wanted.contains_key(&id) {
-                            bits[bit / 8] |= 1 << (bit % 8);
-                            due.push_back((kind, id, entry.get_u32_le() as usize));
-                        }
-                    }
-                    let written = write_frame(&mut stream, &ReceiverMessage::Want, vec![bits.into()]);
-                    tokio::time::timeout(SILENCE, written).await??;
-                    continue;
-                }
-                SenderMessage::Payloads => {
-                    while !frame.tail.is_empty() {
-                        let next = due.pop_front().filter(|(.., len)| *len <= frame.tail.len());
-                        let (kind, id, len) =
-                            next.ok_or_else(|| invalid("the records do not match the list"))?;
-                        let records = received.entry(id).or_default();
-                        records[kind as usize] = frame.tail.split_to(len);
-                        self.offer(id, records);
-                    }
-                }
-                SenderMessage::EndOfTables { .. } => break,
-                _ => {}
-            }
-            write_message(&mut stream, &ReceiverMessage::Working).await?;
         }
         Ok(())
     }

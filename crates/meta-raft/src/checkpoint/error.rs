@@ -35,6 +35,14 @@ pub(crate) enum CheckpointError {
     /// Reading or writing one of its tables failed.
     #[error(transparent)]
     Table(#[from] TableError),
+    /// The checkpoint holds the whole state, and must be converted: see `bootstrap::upgrade`.
+    #[error("the checkpoint has the format of feature level 5 or lower")]
+    Unconverted,
+    /// Such a checkpoint is intact, but writing its replacement failed.
+    #[error(
+        "failed to convert a checkpoint of feature level 5 or lower, which needs space for another copy of the data: {0}"
+    )]
+    Conversion(Box<Self>),
     /// The files are readable, but their content is invalid.
     #[error("invalid checkpoint at {position:?}: {reason}")]
     Content {
@@ -63,7 +71,7 @@ impl CheckpointError {
 
     /// True if a checkpoint that failed to load with this error may be intact.
     pub(crate) fn is_transient(&self) -> bool {
-        matches!(self, Self::Table(TableError::Io { .. }))
+        matches!(self, Self::Table(TableError::Io { .. }) | Self::Conversion(_))
             || matches!(self, Self::Generation(error) if error.is_out_of_space())
     }
 }

@@ -20,7 +20,6 @@ pub(crate) mod extra;
 pub(crate) mod increment;
 pub(crate) mod readers;
 pub(crate) mod receive;
-mod receive_tables;
 pub(crate) mod remains;
 pub(crate) mod send;
 mod send_tables;

@@ -1,17 +1,18 @@
-//! Receives a checkpoint onto this replica's disk, and suspends a transfer that is interrupted.
+//! Receives a checkpoint, and asks only for the records that are not on this replica's disk.
 
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
+use bytes::Bytes;
+use meta_store::table::Kind;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::mpsc;
 
-use super::receive_tables;
-use super::store::{CheckpointData, Checkpoints, IncomingCheckpoint};
+use super::store::{Assembly, CheckpointData, Checkpoints};
 use super::transfer::{
-    Fingerprint, Offer, Progress, ReceiverMessage, SILENCE, SenderMessage, decode_records, invalid,
-    read_frame, read_frame_unless, with_keep_alives, write_message,
+    Offer, ReceiverMessage, SILENCE, SenderMessage, decode_records, invalid, read_frame, read_frame_unless,
+    with_keep_alives, write_frame, write_message,
 };
 use crate::types::SnapshotMeta;
 
@@ -19,14 +20,11 @@ use crate::types::SnapshotMeta;
 pub(crate) async fn read_offer<R: AsyncRead + Unpin>(from: &mut R) -> io::Result<Option<Offer>> {
     loop {
         match read_frame(from, SILENCE).await?.head::<SenderMessage>()? {
-            SenderMessage::Start(start) => {
-                return Ok(Some(Offer { start, fingerprint: None, is_incremental: false }));
-            }
-            SenderMessage::Offer(start, fingerprint) => {
-                return Ok(Some(Offer { start, fingerprint: Some(fingerprint), is_incremental: false }));
-            }
-            SenderMessage::OfferTables(start, fingerprint) => {
-                return Ok(Some(Offer { start, fingerprint: Some(fingerprint), is_incremental: true }));
+            SenderMessage::Offer(start, fingerprint) => return Ok(Some(Offer { start, fingerprint })),
+            SenderMessage::OfferFull(..) => {
+                return Err(invalid(
+                    "the peer has a checkpoint of feature level 5 or lower: upgrade the peer",
+                ));
             }
             SenderMessage::None => return Ok(None),
             SenderMessage::Working => {}
@@ -37,91 +35,84 @@ pub(crate) async fn read_offer<R: AsyncRead + Unpin>(from: &mut R) -> io::Result
     }
 }
 
-/// Receives the rest of a transfer after its offer.
-pub(crate) struct Receiver {
-    pub(crate) checkpoints: Arc<Checkpoints>,
-    /// How long a sender of protocol 1 may send nothing.
-    pub(crate) silence: Duration,
+/// Receives the rest of a transfer, and returns the verified checkpoint. If the connection fails or `superseded` completes
+/// first, the transfer is suspended.
+pub(crate) async fn receive<R, W>(
+    checkpoints: &Arc<Checkpoints>,
+    from: &mut R,
+    to: &mut W,
+    Offer { start, fingerprint }: Offer,
+    superseded: impl Future<Output = ()>,
+) -> io::Result<(CheckpointData, SnapshotMeta)>
+where
+    R: AsyncRead + Unpin,
+    W: AsyncWrite + Unpin,
+{
+    let position = start.position();
+    let begun = checkpoints.assemble(position, fingerprint);
+    let assembly = with_keep_alives(to, &ReceiverMessage::Working, begun).await.map_err(io::Error::other)?;
+    if checkpoints.catch_up_error().is_none() {
+        tracing::info!(index = position.index, offset = assembly.progress.bytes, "receiving a checkpoint");
+    }
+    // If a write fails, so does the next read, which suspends the transfer.
+    let _ = write_message(to, &ReceiverMessage::Resume(assembly.progress.steps)).await;
+    let (wants, mut queued) = mpsc::channel(1);
+    let respond = async move {
+        while let Some(bits) = with_keep_alives(to, &ReceiverMessage::Working, queued.recv()).await {
+            let written = write_frame(to, &ReceiverMessage::Want, vec![bits]);
+            if !matches!(tokio::time::timeout(SILENCE, written).await, Ok(Ok(()))) {
+                return;
+            }
+        }
+    };
+    tokio::join!(biased; read_steps(checkpoints, from, assembly, start.extra, wants, superseded), respond).0
 }
 
-impl Receiver {
-    /// Returns the verified checkpoint. If the connection fails or `superseded` completes first, a resumable
-    /// transfer is suspended. Any other error leaves no files.
-    pub(crate) async fn receive<R, W>(
-        &self,
-        from: &mut R,
-        to: &mut W,
-        offer: Offer,
-        superseded: impl Future<Output = ()>,
-    ) -> io::Result<(CheckpointData, SnapshotMeta)>
-    where
-        R: AsyncRead + Unpin,
-        W: AsyncWrite + Unpin,
-    {
-        let Offer { start, fingerprint, is_incremental } = offer;
-        if let Some(fingerprint) = fingerprint.filter(|_| is_incremental) {
-            let offer = (start, fingerprint);
-            return Box::pin(receive_tables::receive(&self.checkpoints, (from, to), offer, superseded)).await;
-        }
-        let index = start.position().index;
-        let begun = self.checkpoints.receive(start.position(), start.extra, fingerprint);
-        let (incoming, progress) =
-            with_keep_alives(to, &ReceiverMessage::Working, begun).await.map_err(io::Error::other)?;
-        if let Some(fingerprint) = fingerprint {
-            let (bytes, offset) = (fingerprint.stream_bytes(), progress.bytes);
-            if self.checkpoints.catch_up_error().is_none() {
-                tracing::info!(index, bytes, offset, "receiving a checkpoint");
+async fn read_steps<R: AsyncRead + Unpin>(
+    checkpoints: &Arc<Checkpoints>,
+    from: &mut R,
+    mut assembly: Assembly,
+    extra: Vec<u8>,
+    wants: mpsc::Sender<Bytes>,
+    superseded: impl Future<Output = ()>,
+) -> io::Result<(CheckpointData, SnapshotMeta)> {
+    let mut superseded = pin!(superseded);
+    loop {
+        let frame = match read_frame_unless(from, SILENCE, &mut superseded).await {
+            Ok(frame) => frame,
+            Err(error) => {
+                checkpoints.suspend_assembly(assembly).await.map_err(io::Error::other)?;
+                return Err(error);
             }
-            // If this fails, so does the next read, which suspends the transfer.
-            let _ = write_message(to, &ReceiverMessage::Resume(progress.records)).await;
-        }
-        let received = self.read_records(from, incoming, fingerprint, progress, superseded);
-        with_keep_alives(to, &ReceiverMessage::Working, received).await
-    }
-
-    async fn read_records<R: AsyncRead + Unpin>(
-        &self,
-        from: &mut R,
-        mut incoming: IncomingCheckpoint,
-        fingerprint: Option<Fingerprint>,
-        mut progress: Progress,
-        superseded: impl Future<Output = ()>,
-    ) -> io::Result<(CheckpointData, SnapshotMeta)> {
-        let mut superseded = pin!(superseded);
-        // The sender of a resumable transfer sends keep-alives, and reconnecting loses at most one block.
-        let silence = if fingerprint.is_some() { self.silence.min(SILENCE) } else { self.silence };
-        loop {
-            let frame = match read_frame_unless(from, silence, &mut superseded).await {
-                Ok(frame) => frame,
-                Err(error) => {
-                    if let Some(fingerprint) = fingerprint.filter(|_| progress.records > 0) {
-                        incoming.suspend(fingerprint, progress);
-                    }
-                    return Err(error);
-                }
-            };
-            match frame.head::<SenderMessage>()? {
-                SenderMessage::Records => {
-                    let records = decode_records(frame.tail.clone())?;
-                    progress.add(records.len() as u64, &frame.tail);
-                    if fingerprint.is_some_and(|offered| progress.bytes > offered.stream_bytes()) {
-                        return Err(invalid("the checkpoint is larger than its sender announced"));
-                    }
-                    incoming = incoming.push(records).await.map_err(io::Error::other)?;
-                }
-                SenderMessage::End { records, checksum }
-                    if (records, checksum) == (progress.records, progress.checksum) =>
-                {
-                    return incoming.finish().await.map_err(io::Error::other);
-                }
-                SenderMessage::End { .. } => {
-                    return Err(invalid("the checkpoint's record count or checksum is wrong"));
-                }
-                SenderMessage::Working => {}
-                other => {
-                    return Err(invalid(format!("unexpected message in a checkpoint transfer: {other:?}")));
-                }
+        };
+        let (message, tail) = (frame.head::<SenderMessage>()?, frame.tail);
+        match message {
+            SenderMessage::Records => {
+                assembly.add_state(decode_records(tail.clone())?, tail.len()).map_err(io::Error::other)?;
             }
+            SenderMessage::List { are_values } => {
+                let kind = if are_values { Kind::Values } else { Kind::Versions };
+                let selected =
+                    checkpoints.advance_assembly(assembly, move |assembly| assembly.select(kind, &tail));
+                let bits;
+                (assembly, bits) = selected.await.map_err(io::Error::other)?;
+                // This fails only after a write has failed.
+                let _ = wants.send(bits).await;
+            }
+            SenderMessage::Payloads => {
+                let added =
+                    checkpoints.advance_assembly(assembly, move |assembly| assembly.add_payloads(&tail));
+                (assembly, ()) = added.await.map_err(io::Error::other)?;
+            }
+            SenderMessage::End { steps } => {
+                let bytes = assembly.progress.bytes;
+                let received =
+                    checkpoints.finish_assembly(assembly, steps, extra).await.map_err(io::Error::other)?;
+                tracing::info!(bytes, "received the parts of the checkpoint that this replica lacked");
+                return Ok(received);
+            }
+            SenderMessage::Working => {}
+            other => return Err(invalid(format!("unexpected message in a checkpoint transfer: {other:?}"))),
         }
     }
 }

@@ -140,6 +140,6 @@ impl Remains {
             let what = format!("it stands in for a lost table ({})", errors.join("; "));
             storage.damage.report(&placeholder.table().damaged(what));
         }
-        Ok(Loaded { core, membership, tables: Some(Arc::new(self.sets)) })
+        Ok(Loaded { core, membership, tables: Arc::new(self.sets) })
     }
 }

@@ -1,4 +1,4 @@
-//! Sends an incremental checkpoint: the state's records, and then of each table only the records that the receiver lacks.
+//! Plans and writes the steps of a transfer: the state's records, and then of each table only the records that the receiver lacks.
 
 use std::io;
 use std::sync::Arc;
@@ -37,11 +37,8 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Returns `None` for a full checkpoint. Blocks.
-    pub(super) fn of(storage: &Storage, generation: &Generation) -> io::Result<Option<Self>> {
-        if storage.tables_of(generation).map_err(io::Error::other)?.is_none() {
-            return Ok(None);
-        }
+    /// Blocks.
+    pub(super) fn of(storage: &Storage, generation: &Generation) -> io::Result<Self> {
         let records =
             storage.generations.open(generation).and_then(Iterator::collect).map_err(io::Error::other)?;
         let (state, sets) = storage.open_root(records).map_err(io::Error::other)?;
@@ -59,7 +56,7 @@ impl Plan {
             let lists = live.chunks(block_bytes as usize / LISTED_BYTES);
             steps.extend(lists.map(|list| Step::Records(selection.table().clone(), list.to_vec())));
         }
-        Ok(Some(Self { storage: storage.clone(), steps, block_bytes }))
+        Ok(Self { storage: storage.clone(), steps, block_bytes })
     }
 
     /// Writes the steps after the first `skip`, and the end. `wants` yields the receiver's response to each list.
@@ -87,8 +84,7 @@ impl Plan {
                 }
             }
         }
-        Ok(write_frame(to, &SenderMessage::EndOfTables { steps: self.steps.len() as u64 }, Vec::new())
-            .await?)
+        Ok(write_frame(to, &SenderMessage::End { steps: self.steps.len() as u64 }, Vec::new()).await?)
     }
 
     async fn write_payloads<W: AsyncWrite + Unpin>(

@@ -1,7 +1,7 @@
-//! Loads checkpoints of both formats, and defines how an incremental one refers to its tables.
+//! Loads checkpoints, and defines how one refers to its tables.
 //!
-//! A *full* checkpoint (up to feature level 5) is a generation with the whole state. The generation of an *incremental*
-//! one has no keys. After the state's other records, it has one record for each table that holds keys or values:
+//! A checkpoint's generation has no keys. After the state's other records, it has one record for each table that holds
+//! keys or values:
 //!
 //! ```text
 //! 20 kind:u8 number:u64be      which of the table's records are live; kind 0 is values, and 1 is versions
@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use meta_core::{Core, ValueSource, Version};
-use meta_store::generation::{Record, until_error};
+use meta_store::generation::Record;
 use meta_store::table::{Kind, Selection, TableError, TableName, TableSet, TableWriter, Tables};
 use meta_store::{Generation, GenerationError, Generations, Position};
 use parking_lot::Mutex;
@@ -51,8 +51,7 @@ pub struct TableUsage {
 pub(crate) struct Loaded {
     pub(crate) core: Core,
     pub(crate) membership: StoredMembership,
-    /// `None` for a full checkpoint.
-    pub(crate) tables: Option<Arc<TableSets>>,
+    pub(crate) tables: Arc<TableSets>,
 }
 
 /// A replica's checkpoint files. Clones share everything. Methods that touch the disk block.
@@ -68,7 +67,7 @@ pub(crate) struct Storage {
     known: Arc<Mutex<BTreeMap<(u64, u32), TableNames>>>,
 }
 
-/// The tables that a generation refers to; `None` for a full checkpoint.
+/// The tables that a generation refers to; `None` for a full checkpoint, which `bootstrap::upgrade` left as a fallback.
 type TableNames = Option<Vec<TableName>>;
 
 impl Storage {
@@ -107,7 +106,7 @@ impl Storage {
         })
     }
 
-    /// Writes the generation of an incremental checkpoint. Its tables must be durable.
+    /// Writes the generation of a checkpoint. Its tables must be durable.
     pub(crate) fn write_root(
         &self,
         position: Position,
@@ -118,13 +117,13 @@ impl Storage {
         let tables =
             selections(sets).map(|selection| (table_key(selection.table().name()), selection.encode()));
         let generation = self.generations.build(position, extra, &mut state.chain(tables).map(Ok))?;
-        self.remember(&generation, Some(sets));
+        self.remember(&generation, sets);
         Ok(generation)
     }
 
-    /// Records a generation's format and tables, so that it need not be opened to learn them.
-    pub(crate) fn remember(&self, generation: &Generation, sets: Option<&TableSets>) {
-        let names = sets.map(|sets| selections(sets).map(|selection| selection.table().name()).collect());
+    /// Records a generation's tables, so that it need not be opened to learn them.
+    fn remember(&self, generation: &Generation, sets: &TableSets) {
+        let names = Some(selections(sets).map(|selection| selection.table().name()).collect());
         self.known.lock().insert((generation.number, generation.checksum), names);
     }
 
@@ -160,7 +159,7 @@ impl Storage {
         Ok(self.tables.remove_unused(&keep)?)
     }
 
-    /// Separates the records of an incremental checkpoint's generation into those of the state, and its tables.
+    /// Separates the records of a checkpoint's generation into those of the state, and its tables.
     pub(crate) fn open_root(&self, records: Vec<Record>) -> Result<(Vec<Record>, TableSets), TableError> {
         let (mut state, mut sets) = (Vec::new(), TableSets::default());
         for (key, value) in records {
@@ -176,33 +175,22 @@ impl Storage {
 
     /// Decodes and verifies a checkpoint, except for its stored values.
     pub(crate) fn load(&self, generation: &Generation) -> Result<Loaded, CheckpointError> {
-        let invalid = |reason: &dyn ToString| CheckpointError::content(generation, reason.to_string());
-        let membership = decode_extra(&generation.extra).map_err(|e| invalid(&e))?;
         let mut records = self.generations.open(generation)?.peekable();
-        let (core, tables) =
-            if records.peek().is_some_and(|first| first.as_ref().is_ok_and(Core::is_incremental)) {
-                let loaded = self.load_incremental(generation, records.collect::<Result<_, _>>()?);
-                if let Err(CheckpointError::Table(TableError::Damaged { name, .. })) = &loaded {
-                    self.tables.distrust(*name);
-                }
-                loaded.map(|(core, sets)| (core, Some(Arc::new(sets))))?
-            } else {
-                let mut broken = None;
-                let core = Core::import(until_error(Box::new(records), &mut broken));
-                if let Some(error) = broken {
-                    return Err(error.into());
-                }
-                (core.map_err(|e| invalid(&e))?, None)
-            };
-        let at = core.applied().map(|at| Position { term: at.term, index: at.index });
-        if at != Some(generation.position) {
-            return Err(invalid(&format!("it contains the state at {at:?}")));
+        if records.peek().is_some_and(|first| first.as_ref().is_ok_and(|first| !Core::is_incremental(first)))
+        {
+            return Err(CheckpointError::Unconverted);
         }
-        self.remember(generation, tables.as_deref());
-        Ok(Loaded { core, membership, tables })
+        let loaded = self.load_state(generation, records.collect::<Result<_, _>>()?);
+        if let Err(CheckpointError::Table(TableError::Damaged { name, .. })) = &loaded {
+            self.tables.distrust(*name);
+        }
+        let (core, sets) = loaded?;
+        let membership = check_description(generation, &core)?;
+        self.remember(generation, &sets);
+        Ok(Loaded { core, membership, tables: Arc::new(sets) })
     }
 
-    fn load_incremental(
+    fn load_state(
         &self,
         generation: &Generation,
         records: Vec<Record>,
@@ -232,6 +220,18 @@ impl Storage {
             }
         }
     }
+}
+
+/// Verifies that `core` is the state at the generation's position, and returns the generation's membership.
+pub(crate) fn check_description(
+    generation: &Generation,
+    core: &Core,
+) -> Result<StoredMembership, CheckpointError> {
+    let at = core.applied().map(|at| Position { term: at.term, index: at.index });
+    if at != Some(generation.position) {
+        return Err(CheckpointError::content(generation, format!("it contains the state at {at:?}")));
+    }
+    decode_extra(&generation.extra).map_err(|error| CheckpointError::content(generation, error.to_string()))
 }
 
 fn table_key(name: TableName) -> Vec<u8> {

@@ -1,5 +1,5 @@
 //! Builds, receives and prunes checkpoints. A checkpoint is the state at one log position, stored as a write-once
-//! generation and, if it is incremental, the tables that the generation refers to.
+//! generation and the tables that it refers to.
 //!
 //! A generation is built from a frozen state without holding a lock, and is verified before openraft sees it. One
 //! from a peer is stored, verified and decoded first, so installing it is only a swap. A failure changes nothing:
@@ -11,7 +11,6 @@
 mod assembly;
 mod blocked;
 mod damage;
-mod incoming;
 mod incremental;
 mod release;
 
@@ -30,18 +29,13 @@ use tokio::sync::OwnedMutexGuard;
 
 pub(crate) use self::assembly::Assembly;
 use self::assembly::Suspended;
-pub(crate) use self::incoming::IncomingCheckpoint;
-use self::incoming::Partial;
 use super::error::CheckpointError;
-use super::extra::encode_extra;
 use super::increment::Merging;
 use super::storage::{Loaded, Storage, TableSets};
-use crate::seams::workers::{Priority, WorkerThread, Workers, blocking};
+use crate::seams::workers::{WorkerThread, Workers, blocking};
 use crate::state::State;
 use crate::types::{SnapshotMeta, StoredMembership, TypeConfig, log_id};
 
-/// Bytes of records read from a frozen state at a time.
-const STEP_BYTES: usize = 256 * 1024;
 /// Number of generations kept on disk.
 pub(crate) const KEEP: usize = 2;
 
@@ -67,15 +61,12 @@ pub(crate) struct Checkpoints {
     pub(crate) storage: Storage,
     state: Arc<State>,
     newest: Mutex<Option<(Generation, StoredMembership)>>,
-    /// The tables of the incremental checkpoint that the state continues. Changed only under `writing`.
+    /// The tables of the checkpoint that the state continues. Changed only under `writing`.
     base: Mutex<Option<Arc<TableSets>>>,
     /// Held by each writer, so that only one checkpoint is built, received or installed at a time.
     writing: Arc<tokio::sync::Mutex<()>>,
-    /// The thread of all writes except full checkpoints. It takes the state's lock, so it has the normal priority.
+    /// The thread of all writes.
     worker: WorkerThread,
-    /// The thread that builds full checkpoints.
-    full_writer: WorkerThread,
-    allows_increments: AtomicBool,
     /// The number of checkpoints that must be written to replace damaged ones.
     owed: AtomicUsize,
     /// Bytes that only the older checkpoint needs.
@@ -91,8 +82,6 @@ pub(crate) struct Checkpoints {
     /// Name of the last received checkpoint that openraft installed.
     installed: Mutex<Option<String>>,
     /// The remainder of an interrupted transfer. Changed only under `writing`.
-    partial: Mutex<Option<Partial>>,
-    /// The same for an incremental checkpoint.
     suspended: Mutex<Option<Suspended>>,
     /// The index of the last checkpoint that could not be stored, and the error.
     blocked: Mutex<Option<(u64, String)>>,
@@ -113,9 +102,7 @@ impl Checkpoints {
         let no_fallback =
             newest.is_some() && usable(&*storage.generations).is_ok_and(|good| good.len() < KEEP);
         Self {
-            worker: WorkerThread::new(workers.clone(), "checkpoint", Priority::Normal),
-            full_writer: WorkerThread::new(workers.clone(), "checkpoint-full", Priority::Low),
-            allows_increments: AtomicBool::new(false),
+            worker: WorkerThread::new(workers.clone(), "checkpoint"),
             owed: AtomicUsize::new(0),
             stale: AtomicU64::new(0),
             has_unused: AtomicBool::new(true),
@@ -130,7 +117,6 @@ impl Checkpoints {
             stopped: AtomicBool::new(false),
             offered: Mutex::default(),
             installed: Mutex::new(None),
-            partial: Mutex::new(None),
             blocked: Mutex::default(),
             receivers: Mutex::default(),
             purge_overdue: AtomicU64::new(0),
@@ -147,20 +133,6 @@ impl Checkpoints {
         self.build_merging(Merging::NONE).await
     }
 
-    /// Writes a checkpoint of the current state.
-    pub(crate) async fn build_merging(
-        self: &Arc<Self>,
-        merging: Merging,
-    ) -> Result<Generation, CheckpointError> {
-        // The format is chosen under the lock, because installing a peer's checkpoint can change it.
-        let one = self.writing.clone().lock_owned().await;
-        if self.is_incremental() {
-            self.build_increment(merging, one).await
-        } else {
-            self.write_on(&self.full_writer, one, Self::build_full).await
-        }
-    }
-
     /// Runs `work` on the checkpoint thread while holding `writing`. The work continues if the caller is cancelled,
     /// and [`Checkpoints::stop`] waits for it.
     async fn write<T, F>(self: &Arc<Self>, work: F) -> Result<T, CheckpointError>
@@ -168,12 +140,11 @@ impl Checkpoints {
         T: Send + 'static,
         F: FnOnce(&Self) -> Result<T, CheckpointError> + Send + 'static,
     {
-        self.write_on(&self.worker, self.writing.clone().lock_owned().await, work).await
+        self.write_locked(self.writing.clone().lock_owned().await, work).await
     }
 
-    async fn write_on<T, F>(
+    async fn write_locked<T, F>(
         self: &Arc<Self>,
-        thread: &WorkerThread,
         one: OwnedMutexGuard<()>,
         work: F,
     ) -> Result<T, CheckpointError>
@@ -182,38 +153,12 @@ impl Checkpoints {
         F: FnOnce(&Self) -> Result<T, CheckpointError> + Send + 'static,
     {
         let this = self.clone();
-        let written = thread.run(move || {
-            this.remove_partial();
+        let written = self.worker.run(move || {
             let written = work(&this);
             drop(one);
             written
         });
         written.await.map_err(CheckpointError::Thread)?
-    }
-
-    /// Writes a generation with the whole state, as binaries up to feature level 5 read it.
-    fn build_full(&self) -> Result<Generation, CheckpointError> {
-        let (mut frozen, membership) = {
-            let core = self.state.core.read();
-            (core.freeze(), self.state.membership.lock().clone())
-        };
-        self.inject_wrong_index(&mut frozen);
-        let at = frozen.applied().ok_or(CheckpointError::Empty)?;
-        let position = Position { term: at.term, index: at.index };
-        let steps = std::iter::from_fn(|| Some(frozen.step(STEP_BYTES)).filter(|step| !step.is_empty()));
-        let mut records =
-            steps.flatten().map(|record| self.check_running().map(|()| record).map_err(io::Error::other));
-        let generation =
-            self.storage.generations.build(position, &encode_extra(&membership), &mut records)?;
-        drop(records);
-        if frozen.is_sound() == Some(false) {
-            self.remove(&generation);
-            return Err(CheckpointError::CorruptState);
-        }
-        self.storage.remember(&generation, None);
-        self.record_newest(generation.clone(), membership);
-        self.no_fallback.store(false, Ordering::Relaxed);
-        Ok(generation)
     }
 
     /// Injected bug: labels the checkpoint with an index that was recorded separately from the data.
@@ -244,8 +189,7 @@ impl Checkpoints {
     /// Aborts the current write and waits for it to end, so that the directory can be unlocked.
     pub(crate) async fn stop(&self) {
         self.stopped.store(true, Ordering::Relaxed);
-        let _one = self.writing.lock().await;
-        self.remove_partial();
+        drop(self.writing.lock().await);
     }
 
     /// Fails once the replica is stopping.
@@ -277,7 +221,7 @@ impl Checkpoints {
         let Loaded { core, membership, tables } =
             loaded.map_or_else(|| self.storage.load(&generation), |loaded| Ok(*loaded))?;
         *self.installed.lock() = Some(generation.name.clone());
-        *self.base.lock() = tables;
+        *self.base.lock() = Some(tables);
         self.storage.damage.unverified.notify_one();
         self.record_newest(generation, membership);
         self.no_fallback.store(true, Ordering::Relaxed);

@@ -1,40 +1,29 @@
 //! Defines the protocol that streams a checkpoint over a dedicated connection; `send` and `receive` implement it.
 //!
 //! ```text
-//!  sender                                       receiver
-//!                                        <--    Fetch{at least, partial?}, only if the receiver fetches
-//!  Offer{vote?, position, fingerprint}   -->    continues its partial generation, or creates a new one
-//!                                        <--    Resume{records it has}
-//!  Records (tail: records)  ...          -->    writes them as they arrive
-//!  End{records, checksum}                -->    verifies, reopens and decodes the generation
-//!                                        <--    Working, once a second throughout
-//!                                        <--    Installed{vote} or Failed, only if a leader pushes
+//!  sender                                           receiver
+//!                                            <--    Fetch{at least, partial?}, only if the receiver fetches
+//!  Offer{vote?, position, fingerprint}       -->    continues its interrupted transfer, or begins a new one
+//!                                            <--    Resume{steps it has}
+//!  Records (tail: the state, without keys)   -->
+//!  List{kind} (tail: ids of live records)    -->    looks for them in all its tables
+//!                                            <--    Want (tail: a bit for each)
+//!  Payloads (tail: the wanted records)  ...  -->    writes them to new tables
+//!  End{steps}                                -->    writes the generation, and loads it
+//!                                            <--    Working, once a second throughout
+//!                                            <--    Installed{vote} or Failed, only if a leader pushes
 //! ```
 //!
-//! An incremental checkpoint (feature level 6) is sent in *steps*, and `Resume` counts those. Each `Records` and each
-//! `List` with its payloads is one step:
-//!
-//! ```text
-//!  OfferTables{vote?, position, fingerprint}  -->
-//!                                             <--    Resume{steps it has}
-//!  Records (tail: the state, without keys)    -->
-//!  List{kind} (tail: ids of live records)     -->    looks for them in all its tables
-//!                                             <--    Want (tail: a bit for each)
-//!  Payloads (tail: the wanted records)  ...   -->    writes them to new tables
-//!  EndOfTables{steps}                         -->    writes the generation, and loads it
-//! ```
+//! Each `Records`, and each `List` with its payloads, is one *step*.
 //!
 //! A transfer has no deadline. Each side has an idle timeout instead, because a machine that loses power does not
 //! close its connections.
 //!
-//! A receiver keeps one interrupted transfer for [`RESUME_WINDOW`], or until it stops. One of a full checkpoint also ends
-//! when it writes another checkpoint. The transfer continues with the same checkpoint even if a newer one exists, and
-//! the leader keeps the log after it: see `maintenance::checkpoints`.
+//! A receiver keeps one interrupted transfer for [`RESUME_WINDOW`], or until it stops. The transfer continues with the
+//! same checkpoint even if a newer one exists, and the leader keeps the log after it: see
+//! `maintenance::checkpoints`.
 //!
 //! After [`PeerError::CannotStore`], the leader backs off, and then offers its newest checkpoint.
-//!
-//! A peer that rejects [`PROTOCOL_OF_RESUME`] is served with protocol 1: `Start` replaces `Offer`, there is no
-//! `Resume`, a fetch request is only the index, and a replica that fetches sends no keep-alives.
 //!
 //! A leader sends its vote with the checkpoint, and openraft decides whether to install it. A replica without a
 //! usable state fetches one before openraft starts.
@@ -49,11 +38,8 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
 use crate::transport::frame::{self, Frame, Outgoing};
-use crate::transport::message::{Hello, PROTOCOL_OF_RESUME, Purpose};
-use crate::transport::peer_error::PeerError;
-use crate::transport::peers::Peers;
+use crate::transport::idle;
 use crate::transport::wire::WireVote;
-use crate::transport::{idle, link};
 use crate::types::Vote;
 
 /// Interval between the keep-alives of a side that is busy.
@@ -67,28 +53,21 @@ pub(crate) const RECORD_PREFIX_BYTES: usize = 8;
 /// Bytes of one record in a list.
 pub(crate) const LISTED_BYTES: usize = 20;
 
-/// The sender's messages.
+/// The sender's messages. The encoding is positional, so the variants that are never sent keep their places.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum SenderMessage {
-    /// Starts a transfer of protocol 1.
-    Start(Start),
-    /// Records, in the tail: `key length u32 | value length u32 | key | value`.
+    Unused0,
+    /// Records of the state, in the tail: `key length u32 | value length u32 | key | value`.
     Records,
-    /// Ends the transfer. Both fields include the records that a resumed transfer skipped.
-    End {
-        /// The number of records.
-        records: u64,
-        /// crc32c over the tails.
-        checksum: u32,
-    },
-    /// Instead of a start: there is no checkpoint to send.
+    Unused2,
+    /// Instead of an offer: there is no checkpoint to send.
     None,
     /// A keep-alive, while the sender builds or reads the checkpoint.
     Working,
-    /// Starts a resumable transfer.
+    /// Offers a full checkpoint, which is rejected. 0.6.0 sends it while its cluster's feature level is below 6.
+    OfferFull(Start, Fingerprint),
+    /// Starts the transfer.
     Offer(Start, Fingerprint),
-    /// Starts the transfer of an incremental checkpoint.
-    OfferTables(Start, Fingerprint),
     /// Live records of one table, in the tail: `id (i64, u64) | payload length u32`, by ascending id.
     List {
         /// True for a table of values, and false for one of versions.
@@ -96,8 +75,8 @@ pub(crate) enum SenderMessage {
     },
     /// The concatenated payloads of the next wanted records, in the tail.
     Payloads,
-    /// Ends the transfer of an incremental checkpoint.
-    EndOfTables {
+    /// Ends the transfer.
+    End {
         /// The number of steps, including those that a resumed transfer skipped.
         steps: u64,
     },
@@ -148,35 +127,25 @@ impl Fingerprint {
         self.index
     }
 
-    /// Returns the total size of the tails of a complete transfer.
+    /// Returns the total size of the tails of all `Records`.
     pub(crate) fn stream_bytes(&self) -> u64 {
         self.records.saturating_mul(RECORD_PREFIX_BYTES as u64).saturating_add(self.bytes)
     }
 }
 
-/// The first message of a transfer, in either protocol.
+/// The first message of a transfer.
 #[derive(Debug)]
 pub(crate) struct Offer {
     pub(crate) start: Start,
-    /// `None` in protocol 1.
-    pub(crate) fingerprint: Option<Fingerprint>,
-    pub(crate) is_incremental: bool,
+    pub(crate) fingerprint: Fingerprint,
 }
 
 /// How much of a checkpoint has been transferred, over all connections.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Progress {
-    pub(crate) records: u64,
+    /// The number of complete steps.
+    pub(crate) steps: u64,
     pub(crate) bytes: u64,
-    pub(crate) checksum: u32,
-}
-
-impl Progress {
-    pub(crate) fn add(&mut self, records: u64, block: &[u8]) {
-        self.records += records;
-        self.bytes += block.len() as u64;
-        self.checksum = crc32c::crc32c_append(self.checksum, block);
-    }
 }
 
 /// Requests a checkpoint.
@@ -197,7 +166,7 @@ pub(crate) enum ReceiverMessage {
     Failed(String),
     /// A keep-alive.
     Working,
-    /// Responds to an offer: the sender skips this many records.
+    /// Responds to an offer: the sender skips this many steps.
     Resume(u64),
     /// Responds to a list. The tail has a bit for each record, least significant first, which is set if it is wanted.
     Want,
@@ -208,7 +177,7 @@ pub(crate) enum ReceiverMessage {
 pub(super) enum Failure {
     /// Another attempt may continue where this one stopped.
     Interrupted(io::Error),
-    /// The transfer cannot resume: the checkpoint is removed or damaged, or the receiver kept none of it.
+    /// The transfer cannot resume: the checkpoint is removed or damaged.
     Final(io::Error),
 }
 
@@ -247,24 +216,6 @@ pub(super) fn decode_records(mut block: Bytes) -> io::Result<Vec<Record>> {
         records.push((block.split_to(key).to_vec(), block.split_to(value).to_vec()));
     }
     Ok(records)
-}
-
-/// Opens a checkpoint connection. The flag is false if the peer only knows protocol 1.
-pub(crate) async fn connect(
-    peers: &Peers,
-    purpose: Purpose,
-    to: u64,
-    addr: &str,
-) -> io::Result<(link::Stream, bool)> {
-    let legacy = peers.me.hello(purpose, to);
-    let hello = Hello { protocol: PROTOCOL_OF_RESUME, ..legacy.clone() };
-    match peers.open(&hello, addr).await {
-        // Falling back on every rejection would disable resuming with a peer that was still starting.
-        Err(error) if matches!(PeerError::of(&error), Some(PeerError::UnknownProtocol(_))) => {
-            Ok((peers.open(&legacy, addr).await?, false))
-        }
-        opened => Ok((opened?, true)),
-    }
 }
 
 /// Reads a frame, and treats a closed connection as an error.
@@ -344,16 +295,14 @@ mod tests {
         let vote = WireVote::from(Vote::new_committed(7, 2));
         let start = Start { vote: Some(vote), term: 3, index: 4, extra: vec![0xff] };
         let fingerprint = Fingerprint { term: 3, index: 4, records: 5, bytes: 6, checksum: 9 };
-        check("start", &SenderMessage::Start(start.clone()));
         check("records", &SenderMessage::Records);
-        check("end", &SenderMessage::End { records: 5, checksum: 9 });
         check("none", &SenderMessage::None);
         check("sender-working", &SenderMessage::Working);
-        check("offer", &SenderMessage::Offer(start.clone(), fingerprint));
-        check("offer-tables", &SenderMessage::OfferTables(start, fingerprint));
+        check("offer", &SenderMessage::OfferFull(start.clone(), fingerprint));
+        check("offer-tables", &SenderMessage::Offer(start, fingerprint));
         check("list", &SenderMessage::List { are_values: true });
         check("payloads", &SenderMessage::Payloads);
-        check("end-of-tables", &SenderMessage::EndOfTables { steps: 5 });
+        check("end-of-tables", &SenderMessage::End { steps: 5 });
         check("want", &ReceiverMessage::Want);
         check("fetch", &Fetch { at_least: 4, partial: Some(fingerprint) });
         check("installed", &ReceiverMessage::Installed(vote));

@@ -71,7 +71,7 @@ impl RaftOptions {
     }
 }
 
-/// How a replica forms and rejoins its cluster: see [`start_with`](crate::start_with). By default all are off.
+/// How a replica forms and rejoins its cluster: see [`Startup`](crate::Startup). By default all are off.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct JoinOptions {
     /// Form a new cluster once a majority of [`RaftOptions::initial`] is present. The risk: a wiped member and one that
@@ -121,8 +121,8 @@ pub struct Timing {
     /// Minimum timeout of a heartbeat, a pre-vote and a read index round. openraft passes the heartbeat interval, which is
     /// too short for a busy peer. Votes and appends wait for a disk, and get at least 6 s.
     pub append_floor: Duration,
-    /// How long the receiver of a checkpoint waits for more data from a sender without keep-alives. The transfer as a
-    /// whole has no deadline.
+    /// The longest time for which an interrupted fetch of a checkpoint retries one peer without progress. The transfer as
+    /// a whole has no deadline.
     pub install: Duration,
     /// Timeout of a connection attempt, including the hello. It grows to four times this while attempts time out.
     pub connect: Duration,
@@ -183,19 +183,17 @@ pub enum CheckpointKind {
     Disk,
 }
 
-/// Checkpoint settings. Build it from its default.
+/// Checkpoint settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CheckpointOptions {
     /// The log growth, in bytes, by which a checkpoint is due. If the last generation is larger, its size applies.
     pub min_log_bytes: u64,
     /// The storage format.
     pub kind: CheckpointKind,
-    /// Values up to this size stay in memory. An incremental checkpoint moves larger ones to disk.
+    /// Values up to this size stay in memory. A checkpoint moves larger ones to disk.
     pub inline_bytes: u64,
     /// Memory for values that are on disk, in bytes.
     pub cache_bytes: u64,
-    /// False to write full checkpoints, as before feature level 6, until a peer's incremental one is installed. For tests.
-    pub incremental: bool,
 }
 
 impl Default for CheckpointOptions {
@@ -205,7 +203,6 @@ impl Default for CheckpointOptions {
             kind: CheckpointKind::Sled,
             inline_bytes: 1 << 10,
             cache_bytes: 128 << 20,
-            incremental: true,
         }
     }
 }

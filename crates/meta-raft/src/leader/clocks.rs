@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use crate::error::ReadError;
 use crate::state::lease_clock::LeaseClock;
-use crate::transport::link::{Link, LinkError};
+use crate::transport::link::Link;
 use crate::transport::message::{Reply, Request};
 use crate::transport::peers::{Peers, Route};
 use crate::types::status::RaftStatus;
@@ -29,11 +29,11 @@ pub(crate) struct ClockService {
 }
 
 impl ClockService {
-    /// Returns the leader's verdict, or `None` if the leader is of a release that has none.
-    pub(crate) async fn compare(&self, query: Query) -> Result<Option<Verdict>, ReadError> {
+    /// Returns the leader's verdict.
+    pub(crate) async fn compare(&self, query: Query) -> Result<Verdict, ReadError> {
         let status = self.status.borrow().clone();
         match self.peers.route(status.leader, &status).ok_or(ReadError::Timeout)? {
-            Route::Local => self.respond(query).map(Some).ok_or(ReadError::Timeout),
+            Route::Local => self.respond(query).ok_or(ReadError::Timeout),
             Route::Remote(links) => {
                 let forwarded = timeout(FORWARD_TIMEOUT, forward(&links.probes, &query)).await;
                 forwarded.unwrap_or(Err(ReadError::Timeout))
@@ -56,15 +56,10 @@ impl ClockService {
     }
 }
 
-async fn forward(link: &Link, query: &Query) -> Result<Option<Verdict>, ReadError> {
+async fn forward(link: &Link, query: &Query) -> Result<Verdict, ReadError> {
     let query = serde_json::to_string(query).expect("a query is plain data");
-    // An older leader closes the connection each time, whereas one that has crashed accepts no second connection.
-    for _ in 0..2 {
-        match link.call(Request::Clock(query.clone()), vec![], 2 * FORWARD_TIMEOUT).await {
-            Ok(Reply::Clock(Some(verdict))) => return Ok(serde_json::from_str(&verdict).ok()),
-            Ok(_) | Err(LinkError::Unreachable { .. }) => return Err(ReadError::Timeout),
-            Err(LinkError::NoResponse(_)) => {}
-        }
+    match link.call(Request::Clock(query), vec![], 2 * FORWARD_TIMEOUT).await {
+        Ok(Reply::Clock(Some(verdict))) => serde_json::from_str(&verdict).map_err(|_| ReadError::Timeout),
+        _ => Err(ReadError::Timeout),
     }
-    Ok(None)
 }

@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use meta_types::Command;
-use meta_types::limits::FEATURE_LEVEL;
+use meta_types::limits::{FEATURE_LEVEL, MIN_FEATURE_LEVEL};
 use openraft::async_runtime::WatchReceiver;
 
 use std::sync::Arc;
@@ -96,8 +96,8 @@ impl ClusterMaintenance {
         let feature_level = match self.common_level(status, known == 0).await {
             Some(level) => level,
             None if early => return,
-            // A new cluster does not wait indefinitely: it starts at level 1, which is raised later.
-            None => known.max(1),
+            // A member that is down must return with a binary of at least this level.
+            None => known.max(MIN_FEATURE_LEVEL),
         };
         if feature_level <= known {
             return;
@@ -123,6 +123,14 @@ impl ClusterMaintenance {
             let hello = peers.me.hello(Purpose::Discovery, other.id);
             let addr = &other.member.peer_addr;
             let level = admission::level_of(peers.net.as_ref(), hello, addr, peers.connect_timeout).await;
+            if let Ok(level @ ..MIN_FEATURE_LEVEL) = level {
+                tracing::error!(
+                    name = other.member.name,
+                    level,
+                    required = MIN_FEATURE_LEVEL,
+                    "a member runs an unsupported version of metastored; stop it and upgrade it"
+                );
+            }
             level.or_else(|error| self.discovery.founder_level(other.id).filter(|_| is_new).ok_or(error))
         });
         let levels = futures_util::future::try_join_all(requests).await.ok()?;

@@ -1,24 +1,18 @@
 //! Records the cluster's feature level as the version of the data directory's identity file.
 //!
-//! That file is read first, so an older binary refuses to start and reports both levels. Binaries of feature
-//! level 1 check nothing else.
+//! That file is read first, so an older binary refuses to start and reports both levels. Every open directory has
+//! [`MIN_FEATURE_LEVEL`] already: see `bootstrap::upgrade`.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use meta_store::{Disk, Identity, Wal};
-use meta_types::limits::FEATURE_LEVEL;
+use meta_store::{Disk, Identity};
+use meta_types::limits::{FEATURE_LEVEL, MIN_FEATURE_LEVEL};
 use retry_policy::Policy;
 use tokio::sync::Mutex;
 
-use crate::checkpoint::store::Checkpoints;
 use crate::seams::workers::{Workers, blocking};
 use crate::state::State;
-
-/// The feature level from which log segment files are reused. Older binaries cannot read a reused file.
-const REUSES_SEGMENTS: u32 = 4;
-/// The feature level from which checkpoints are incremental.
-const INCREMENTAL_CHECKPOINTS: u32 = 6;
 
 /// The task that writes the cluster's feature level to the identity file.
 pub(crate) struct FeatureLevelMarker {
@@ -27,8 +21,6 @@ pub(crate) struct FeatureLevelMarker {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) workers: Arc<dyn Workers>,
     pub(crate) state: Arc<State>,
-    pub(crate) wal: Arc<Wal>,
-    pub(crate) checkpoints: Arc<Checkpoints>,
     /// Held while the identity file is written, so that shutdown can wait for the write.
     pub(crate) writing: Arc<Mutex<()>>,
 }
@@ -37,7 +29,7 @@ impl FeatureLevelMarker {
     /// Runs until this binary's highest feature level is recorded, or the replica stops.
     pub(crate) async fn run(self) {
         let mut applied = self.state.applied();
-        let mut marked = 1;
+        let mut marked = MIN_FEATURE_LEVEL;
         let mut backoff = Policy::MAINTENANCE.start_seeded(self.identity.member_id);
         while marked < FEATURE_LEVEL {
             let level = self.state.feature_level();
@@ -62,12 +54,6 @@ impl FeatureLevelMarker {
                 Ok(()) => {
                     marked = level;
                     backoff.reset();
-                    if level >= REUSES_SEGMENTS {
-                        self.wal.reuse_segments();
-                    }
-                    if level >= INCREMENTAL_CHECKPOINTS {
-                        self.checkpoints.allow_increments();
-                    }
                 }
                 Err(error) => {
                     tracing::warn!(

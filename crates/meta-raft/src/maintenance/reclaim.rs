@@ -91,11 +91,8 @@ impl Reclaimer {
         let scheduled = stored.get(KEEP - 1).map_or(0, |older| covered_log(usage, older));
         let log = usage.log.freed_by_purge(applied).saturating_sub(scheduled);
         let min_gain = self.estimate_error + (usage.segment / 64).max(usage.checkpoint / 16);
-        let (replaced, copies) = match self.checkpoints.tables() {
-            Some(_) => (self.checkpoints.garbage(Merging::EAGER), 1),
-            None => (bytes(stored), if self.checkpoints.is_incremental() { 1 } else { KEEP as u64 }),
-        };
-        let gains = |freed: u64| freed.saturating_sub(copies * usage.checkpoint) > min_gain;
+        let replaced = self.checkpoints.garbage(Merging::EAGER);
+        let gains = |freed: u64| freed.saturating_sub(usage.checkpoint) > min_gain;
         match usage.log_space().map(DiskSpace::is_low) {
             None => gains(log + replaced),
             Some(is_low) => (is_low && log > 0) || (usage.data_space().is_low() && gains(replaced)),
@@ -173,14 +170,9 @@ impl Reclaimer {
         }
         self.restore_checkpoint_reserve(&usage).await;
         if succeeded {
-            let stored = self.checkpoints.stored().await;
             let garbage = self.checkpoints.garbage(Merging::EAGER);
-            self.estimate_error = match self.checkpoints.tables() {
-                // A run merges only so much. Runs continue until one finds no space to merge anything.
-                Some(_) if garbage == self.garbage_left => garbage,
-                Some(_) => 0,
-                None => bytes(&stored).saturating_sub(KEEP as u64 * usage.checkpoint),
-            };
+            // A run merges only so much. Runs continue until one finds no space to merge anything.
+            self.estimate_error = if garbage == self.garbage_left { garbage } else { 0 };
             self.garbage_left = garbage;
             let space = usage.space();
             tracing::info!(free = space.free, needed = space.needed, "reclaimed disk space");

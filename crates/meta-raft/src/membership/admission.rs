@@ -1,12 +1,11 @@
 //! Admits a replica with an empty data directory to its member slot, and queries a peer's feature level and members.
 //!
-//! A connection carries one request and one response. A peer of feature level 1 rejects this protocol version,
-//! which identifies its level.
+//! A connection carries one request and one response.
 
 use std::io;
 use std::time::Duration;
 
-use meta_types::limits::FEATURE_LEVEL;
+use meta_types::limits::{FEATURE_LEVEL, MIN_FEATURE_LEVEL};
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt;
 
@@ -80,11 +79,10 @@ pub(crate) async fn call(
     response.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??.head()
 }
 
-/// Returns the highest feature level that a member supports, or 1 if it rejects the request.
+/// Returns the highest feature level that a member supports.
 pub(crate) async fn level_of(net: &dyn Net, hello: Hello, addr: &str, connect: Duration) -> io::Result<u32> {
     match call(net, hello, addr, connect, &AdmissionRequest::Level).await {
         Ok(AdmissionResponse::Level(level)) => Ok(level),
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(1),
         Err(error) => Err(error),
         Ok(other) => {
             Err(io::Error::new(io::ErrorKind::InvalidData, format!("unexpected response: {other:?}")))
@@ -138,7 +136,7 @@ async fn admit(
     advertised: &MemberV1,
     level: u32,
 ) -> AdmissionResponse {
-    let needed = forwarder.handler.state.feature_level();
+    let needed = forwarder.handler.state.feature_level().max(MIN_FEATURE_LEVEL);
     if level < needed {
         return AdmissionResponse::Rejected(format!(
             "the cluster has feature level {needed}, but this version of metastored supports only {level}: \

@@ -22,17 +22,12 @@ use crate::adapter::Raft;
 use crate::leader::handler::{LeaderHandler, successor};
 use crate::state::State;
 use crate::transport::message::{Admission, MembershipRequest, MembershipResponse, NotLeader};
-use crate::types::member::{ChangeRejection, HTTPS, MemberChange};
+use crate::types::member::{ChangeRejection, MemberChange};
 use crate::types::member_record::MemberV1;
 use crate::types::{EntryPayload, LogId, Membership, TypeConfig};
 
 /// How long a change is replanned before the caller is told to retry.
 const REPLAN_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The feature level from which members can be added.
-const SLOTS_LEVEL: u32 = 2;
-/// The feature level from which every member can connect to an `https://` peer address.
-const TLS_LEVEL: u32 = 5;
 
 /// Plans and appends membership changes on the leader.
 #[derive(Clone)]
@@ -56,19 +51,10 @@ impl MembershipHandler {
         }
     }
 
-    /// Applies a change, if the cluster's feature level allows it.
+    /// Applies a change, once the cluster is formed.
     pub(crate) async fn change(&self, change: &MemberChange) -> MembershipResponse {
-        match self.state.feature_level() {
-            // The cluster is being formed.
-            0 => return self.retry_later().await,
-            // A removal needs no newer format, and a dead member may be what keeps the level from rising.
-            level if level < SLOTS_LEVEL && !matches!(change, MemberChange::Remove { .. }) => {
-                return MembershipResponse::Rejected(ChangeRejection::OldMember);
-            }
-            level if level < TLS_LEVEL && adds_tls_address(change) => {
-                return MembershipResponse::Rejected(ChangeRejection::OldMember);
-            }
-            _ => {}
+        if self.state.feature_level() == 0 {
+            return self.retry_later().await;
         }
         self.until_done(|now, replication| plan::step(now, change, replication)).await
     }
@@ -187,10 +173,6 @@ impl MembershipHandler {
             max_learners: self.max_learners,
         }
     }
-}
-
-fn adds_tls_address(change: &MemberChange) -> bool {
-    matches!(change, MemberChange::Add { peer_addr, .. } | MemberChange::Update { peer_addr, .. } if peer_addr.starts_with(HTTPS))
 }
 
 /// Maps the result of an append to a response. Returns `None` if the change should be replanned.

@@ -10,9 +10,6 @@
 //! * If no majority agrees, the CORRUPT alarm makes all replicas reject requests until an operator clears it.
 //!
 //! The hash is incremental and misses a value that changes in memory later. The next checkpoint detects that.
-//!
-//! Binaries below feature level 7 report only the recorded hashes. While the cluster may have one, an idle log is
-//! padded to the next recorded entry after a write.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -31,7 +28,7 @@ use crate::leader::read_index::ReadQueue;
 use crate::propose::proposer::Proposer;
 use crate::seams::workers::blocking;
 use crate::state::State;
-use crate::state::hashes::{STRIDE, StateHash};
+use crate::state::hashes::StateHash;
 use crate::transport::message::{Reply, Request};
 use crate::transport::peers::Peers;
 use crate::types::status::RaftStatus;
@@ -42,11 +39,6 @@ const COMPARE_EVERY: Duration = Duration::from_secs(2);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for raising the alarm.
 const ALARM_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The feature level since which all binaries compute the same hash.
-const SAME_HASH: u32 = 4;
-/// The feature level from which a replica also reports the hash of its current state.
-const REPORTS_CURRENT_HASH: u32 = 7;
 
 /// How the state hash of this replica relates to those of the voters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -99,32 +91,17 @@ pub(crate) struct IntegrityMonitor {
 impl IntegrityMonitor {
     /// Runs until the replica stops or is found to have diverged.
     pub(crate) async fn run(self) {
-        let mut padded_revision = None;
         let mut to_prove = self.entry_to_prove().await;
         loop {
-            let before = *self.state.applied().borrow();
             tokio::time::sleep(COMPARE_EVERY).await;
-            let level = self.state.feature_level();
-            if level < SAME_HASH {
-                continue;
-            }
-            let (comparison, is_anyone_blank) = self.compare().await;
-            let (applied, revision) =
-                (*self.state.applied().borrow(), Some(self.state.core.read().revision()));
-            let needs_padding = is_anyone_blank || revision != padded_revision;
-            match comparison {
+            match self.compare().await {
                 HashComparison::Agreed(index) if to_prove.is_some_and(|first| index >= first) => {
                     to_prove = None;
                     self.update_marker(Marker::remove).await;
                     tracing::info!(index, "the rebuilt state equals the majority's");
                     self.state.is_trusted.send_replace(true);
                 }
-                HashComparison::Agreed(_) | HashComparison::Unknown => {
-                    if level < REPORTS_CURRENT_HASH && applied == before && needs_padding {
-                        padded_revision = revision;
-                        self.pad(applied.unwrap_or(0)).await;
-                    }
-                }
+                HashComparison::Agreed(_) | HashComparison::Unknown => {}
                 // An alarm would stop the whole cluster for a replica that is probably the wrong one.
                 HashComparison::Undecided(_) if to_prove.is_some() => {}
                 HashComparison::Outvoted(index) if to_prove.is_some() => {
@@ -177,18 +154,7 @@ impl IntegrityMonitor {
         }
     }
 
-    /// Proposes commands that do nothing, until the next entry after `applied` whose hash is recorded.
-    async fn pad(&self, applied: u64) {
-        let until = Some((applied + 1).next_multiple_of(STRIDE));
-        while *self.state.applied().borrow() < until {
-            if self.proposer.propose(&Command::LeaseTick, RESPONSE_TIMEOUT).await.is_err() {
-                return;
-            }
-        }
-    }
-
-    /// Returns the result, and whether a voter has reported no hash, as an older binary does after a restart.
-    async fn compare(&self) -> (HashComparison, bool) {
+    async fn compare(&self) -> HashComparison {
         let status = self.status.borrow().clone();
         let others = status.members.iter().filter(|other| other.voter && other.id != status.member_id);
         let requests = others.map(|other| {
@@ -203,7 +169,7 @@ impl IntegrityMonitor {
         let hashes: Vec<_> = hashes.collect();
         let voters = status.members.iter().filter(|member| member.voter).count();
         let is_voter = status.member(status.member_id).is_some_and(|me| me.voter);
-        (compare(&self.state.recent_hashes(), &hashes, voters, is_voter), hashes.iter().any(Vec::is_empty))
+        compare(&self.state.recent_hashes(), &hashes, voters, is_voter)
     }
 
     async fn alarm(&self, index: u64) {

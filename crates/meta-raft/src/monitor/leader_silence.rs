@@ -21,19 +21,14 @@ use super::early_election::replace_leader;
 use super::suspicion::Suspicion;
 use crate::adapter::Raft;
 use crate::retry;
-use crate::state::State;
 use crate::transport::message::{Purpose, Reply, Request};
 use crate::transport::peers::Peers;
 use crate::types::status::{MemberStatus, RaftStatus};
-
-/// The feature level from which all members send beacons and respond to [`Request::Suspects`].
-const BEACON_LEVEL: u32 = 5;
 
 /// The task that starts an election when the leader is silent.
 pub(crate) struct LeaderSilenceMonitor {
     pub(crate) raft: Raft,
     pub(crate) peers: Arc<Peers>,
-    pub(crate) state: Arc<State>,
     pub(crate) status: watch::Receiver<RaftStatus>,
     pub(crate) suspicion: Arc<Suspicion>,
     /// The silence after which the leader is suspected.
@@ -70,7 +65,7 @@ impl LeaderSilenceMonitor {
         let mut backoff = retry::BEACONS.start_seeded(me.member_id);
         loop {
             let address = self.status.borrow().member(leader).map(|it| it.member.peer_addr.clone());
-            if let Some(address) = address.filter(|_| self.state.feature_level() >= BEACON_LEVEL) {
+            if let Some(address) = address {
                 match self.peers.open(&hello, &address).await {
                     Ok(beacons) => self.suspicion.listen(beacons, term, self.timeout).await,
                     Err(error) => {

@@ -21,7 +21,6 @@ use crate::bootstrap::fetch;
 use crate::checkpoint::copies::{Search, Wanted};
 use crate::checkpoint::damage::Finding;
 use crate::checkpoint::error::CheckpointError;
-use crate::checkpoint::receive::Receiver;
 use crate::checkpoint::storage::READ_BYTES;
 use crate::checkpoint::store::Checkpoints;
 use crate::config::RaftOptions;
@@ -194,8 +193,7 @@ impl TableRepair {
             search
         };
         let mut search = blocking(workers, local).await.map_err(CheckpointError::Thread)?;
-        let index = self.checkpoints.newest().map_or(0, |newest| newest.position.index);
-        errors.extend(search.ask_peers(&self.peers, addrs, index).await);
+        errors.extend(search.ask_peers(&self.peers, addrs).await);
         let (wal, table) = (self.wal.clone(), table.clone());
         let logged = move || {
             if reads_log {
@@ -217,10 +215,10 @@ impl TableRepair {
                 self.options.data_dir.display()
             ));
         }
-        let receiver =
-            Receiver { checkpoints: self.checkpoints.clone(), silence: self.options.timing.install };
         for addr in addrs {
-            match fetch::fetch_from(&self.peers, &receiver, addr, index).await {
+            match fetch::fetch_from(&self.peers, &self.checkpoints, addr, index, self.options.timing.install)
+                .await
+            {
                 Ok(_) => {
                     return Some(format!(
                         "{what} that no peer has any more: this replica has fetched a later checkpoint and stopped \

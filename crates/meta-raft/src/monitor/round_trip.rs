@@ -1,7 +1,7 @@
 //! Probes every other member, to measure the round-trip time and to count the failures of one that does not respond.
 //!
-//! A probe is a request for state hashes. Every release understands it, and responds from memory without involving
-//! openraft. It has its own connection, so it waits for no disk and no large message.
+//! A probe is a request for state hashes. A member responds to it from memory, without involving openraft.
+//! It has its own connection, so it waits for no disk and no large message.
 //!
 //! As in etcd, the histogram receives a moving average. Its 99th percentile would otherwise be the slowest single
 //! probe of the last minutes.
@@ -14,21 +14,17 @@ use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::state::State;
 use crate::transport::message::Request;
 use crate::transport::peers::Peers;
 use crate::types::status::{MemberStatus, RaftStatus};
 
 /// Interval between two probes of a member, and the timeout of each.
 const PROBE_INTERVAL: Duration = Duration::from_secs(4);
-/// The feature level from which all members respond to [`Request::StateHashes`].
-const PROBE_LEVEL: u32 = 2;
 /// A probe contributes 1/N of the moving average, as in TCP's smoothed round-trip time.
 const SMOOTHING: u32 = 8;
 
 /// The task that probes the other members.
 pub(crate) struct RoundTripMonitor {
-    pub(crate) state: Arc<State>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) status: watch::Receiver<RaftStatus>,
 }
@@ -41,9 +37,6 @@ impl RoundTripMonitor {
         loop {
             tokio::time::sleep_until(next_round).await;
             next_round = Instant::now() + PROBE_INTERVAL;
-            if self.state.feature_level() < PROBE_LEVEL {
-                continue;
-            }
             let members = self.status.borrow().members.clone();
             let others = members.iter().filter(|other| other.id != self.peers.me.member_id);
             let probes = others.map(|other| self.probe(other, averages.get(&other.id).copied()));

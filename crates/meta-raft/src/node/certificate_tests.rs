@@ -15,7 +15,8 @@ use crate::membership::admission::{AdmissionRequest, AdmissionResponse, call};
 use crate::seams::net::Named;
 use crate::transport::frame::MAX_SHORT_BYTES;
 use crate::transport::link;
-use crate::transport::message::{Append, Hello, PROTOCOL, PROTOCOL_OF_FORMATION, Purpose, Request};
+use crate::transport::message::{Append, Hello, Purpose, Request};
+use crate::transport::peer_error::PeerError;
 use crate::transport::peers::{LocalIdentity, Peers};
 use crate::types::Vote;
 use crate::types::member_record::MemberV1;
@@ -71,10 +72,25 @@ impl Rig {
         Self { handle, addr, caller, me }
     }
 
-    async fn discovery(&self, protocol: u32) -> link::Stream {
-        let hello = Hello { protocol, ..self.me.hello(Purpose::Discovery, 0) };
+    async fn discovery(&self) -> link::Stream {
+        let hello = self.me.hello(Purpose::Discovery, 0);
         link::open(&TcpNet, &hello, &self.addr, SOON).await.unwrap()
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hello_of_an_unsupported_protocol_is_rejected_after_its_cluster_name() {
+    let rig = Rig::start().await;
+    let rejection =
+        async |hello: Hello| link::open(&TcpNet, &hello, &rig.addr, SOON).await.map(drop).unwrap_err();
+    let hello = |purpose| Hello { protocol: 1, ..rig.me.hello(purpose, rig.me.member_id) };
+    for purpose in [Purpose::Discovery, Purpose::Checkpoint, Purpose::FetchCheckpoint] {
+        let error = rejection(hello(purpose)).await;
+        assert!(error.to_string().contains("peer protocol 1 is not supported"), "{error}");
+    }
+    let error = rejection(Hello { cluster_name: "other".into(), ..hello(Purpose::Discovery) }).await;
+    assert!(matches!(PeerError::of(&error), Some(PeerError::OtherCluster(..))), "{error}");
+    rig.handle.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -121,11 +137,9 @@ async fn only_a_certificate_for_its_name_and_host_probes_and_claims_a_slot() {
         let advertised =
             MemberV1 { name: claims.into(), peer_addr: "r2:1".into(), client_addr: String::new() };
         let caller = Candidate { id: 5, member: advertised.clone(), initial: vec![] };
-        let old = link::ask(&mut rig.discovery(PROTOCOL).await, &caller).await;
         // The encoding of `FormationRequest::Probe`.
-        let new =
-            link::ask(&mut rig.discovery(PROTOCOL_OF_FORMATION).await, &(0u32, &caller, 0u64, 0u32)).await;
-        assert_eq!([old.is_ok(), new.is_ok()], [certificate == claims; 2]);
+        let probed = link::ask(&mut rig.discovery().await, &(0u32, &caller, 0u64, 0u32)).await;
+        assert_eq!(probed.is_ok(), certificate == claims);
         let request = AdmissionRequest::Admit { nonce: 5, advertised, level: u32::MAX };
         let response =
             call(&TcpNet, rig.me.hello(Purpose::Discovery, 0), &rig.addr, SOON, &request).await.unwrap();
@@ -145,7 +159,7 @@ async fn only_an_initial_member_proposes_a_formation() {
         *rig.caller.0.lock() = certificate;
         // The encoding of `FormationRequest::Vote`.
         let vote = (1u32, rig.me.member_id, paxos::Request::Prepare(Ballot { round: 1, proposer: 5 }));
-        let response = link::ask(&mut rig.discovery(PROTOCOL_OF_FORMATION).await, &vote).await;
+        let response = link::ask(&mut rig.discovery().await, &vote).await;
         assert_eq!(response.is_ok(), is_served, "{certificate}");
     }
     rig.handle.shutdown().await;

@@ -2,7 +2,6 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use openraft::raft::{AppendEntriesRequest, AppendError};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -12,7 +11,7 @@ use crate::adapter::Raft;
 use crate::adapter::install::install_checkpoint;
 use crate::adapter::log_store::LogStore;
 use crate::checkpoint::error::CheckpointError;
-use crate::checkpoint::receive::{self, Receiver};
+use crate::checkpoint::receive;
 use crate::checkpoint::send;
 use crate::checkpoint::store::{CheckpointData, Checkpoints};
 use crate::checkpoint::transfer::{
@@ -21,18 +20,14 @@ use crate::checkpoint::transfer::{
 };
 use crate::seams::workers::blocking;
 use crate::transport::link::Stream;
-use crate::transport::message::PROTOCOL_OF_RESUME;
 use crate::transport::peer_error::CANNOT_STORE;
 use crate::types::{SnapshotMeta, Vote, log_id};
-
-/// A replica that fetches with protocol 1 sends no keep-alives, and gives up after this long.
-const LEGACY_FETCH_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Receives and installs the checkpoints that leaders push, one at a time.
 pub(crate) struct Installer {
     raft: Raft,
     log: LogStore,
-    receiver: Receiver,
+    checkpoints: Arc<Checkpoints>,
     /// Held from the first record until the checkpoint is installed.
     busy: Mutex<()>,
     /// Notified by each new transfer. A sender notices a dead connection sooner than its receiver, so the transfer
@@ -41,9 +36,8 @@ pub(crate) struct Installer {
 }
 
 impl Installer {
-    pub(crate) fn new(raft: Raft, log: LogStore, checkpoints: Arc<Checkpoints>, silence: Duration) -> Self {
-        let receiver = Receiver { checkpoints, silence };
-        Self { raft, log, receiver, busy: Mutex::new(()), superseded: watch::Sender::new(()) }
+    pub(crate) fn new(raft: Raft, log: LogStore, checkpoints: Arc<Checkpoints>) -> Self {
+        Self { raft, log, checkpoints, busy: Mutex::new(()), superseded: watch::Sender::new(()) }
     }
 
     /// Serves one `Checkpoint` connection.
@@ -94,9 +88,9 @@ impl Installer {
         }
         let superseded = async move { drop(superseded.changed().await) };
         let index = offer.start.position().index;
-        let received = self.receiver.receive(reader, writer, offer, superseded).await;
+        let received = Box::pin(receive::receive(&self.checkpoints, reader, writer, offer, superseded)).await;
         if let Some(cause) = received.as_ref().err().and_then(local_cause) {
-            self.receiver.checkpoints.block_catch_up(index, cause);
+            self.checkpoints.block_catch_up(index, cause);
         }
         let (data, meta) = received?;
         with_keep_alives(writer, &ReceiverMessage::Working, self.install(vote, data, meta)).await
@@ -106,10 +100,6 @@ impl Installer {
     /// has the checkpoint's position, for example because only the last response of a transfer was lost. An empty
     /// append at that position tells both.
     async fn unneeded(&self, vote: Vote, offer: &Offer) -> io::Result<Option<Vote>> {
-        // A sender of protocol 1 is already streaming, and would see a reset instead of the response.
-        if offer.fingerprint.is_none() {
-            return Ok(None);
-        }
         let position = offer.start.position();
         let prev_log_id = Some(log_id(position.term, position.index));
         let probe = AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None };
@@ -122,14 +112,14 @@ impl Installer {
     }
 
     async fn install(&self, vote: Vote, snapshot: CheckpointData, meta: SnapshotMeta) -> io::Result<Vote> {
-        let checkpoints = self.receiver.checkpoints.clone();
+        let checkpoints = self.checkpoints.clone();
         let generation = snapshot.generation.clone();
         generation.iter().for_each(|generation| checkpoints.offer(generation));
         let snapshot = openraft::storage::Snapshot { meta, snapshot };
         let installed = install_checkpoint(&self.raft, &self.log, vote, snapshot).await;
         let discard =
             move || generation.iter().for_each(|generation| checkpoints.discard_unless_used(generation));
-        blocking(&*self.receiver.checkpoints.workers, discard).await?;
+        blocking(&*self.checkpoints.workers, discard).await?;
         installed
     }
 }
@@ -141,22 +131,12 @@ fn local_cause(error: &io::Error) -> Option<&CheckpointError> {
 }
 
 /// Serves one `FetchCheckpoint` connection, from a replica that has no state to start from.
-pub(crate) async fn serve_fetch(
-    mut stream: Stream,
-    protocol: u32,
-    checkpoints: &Arc<Checkpoints>,
-) -> io::Result<()> {
-    let request = read_frame(&mut stream, transfer::SILENCE).await?;
-    let resumable = protocol == PROTOCOL_OF_RESUME;
-    let fetch = if resumable { request.head()? } else { Fetch { at_least: request.head()?, partial: None } };
+pub(crate) async fn serve_fetch(mut stream: Stream, checkpoints: &Arc<Checkpoints>) -> io::Result<()> {
+    let fetch = read_frame(&mut stream, transfer::SILENCE).await?.head()?;
     let Some(data) = with_keep_alives(&mut stream, &SenderMessage::Working, select(checkpoints, fetch)).await
     else {
         return write_message(&mut stream, &SenderMessage::None).await;
     };
-    if !resumable {
-        let sent = send::write_whole(&mut stream, &*checkpoints.workers, None, &data);
-        return tokio::time::timeout(LEGACY_FETCH_TIMEOUT, sent).await?;
-    }
     let sent = send::respond_to_fetch(stream, &*checkpoints.workers, &data);
     checkpoints.storage.readers.unless_released(data.generation.as_ref().map(|it| it.number), sent).await
 }

@@ -125,8 +125,8 @@ impl RaftHandle {
         self.inner.reads.read(self.inner.state.applied(), timeout).await
     }
 
-    /// Compares a clock with the cluster's, through the leader. Returns `None` if the leader's release cannot do that.
-    pub async fn compare_clocks(&self, query: Query) -> Result<Option<Verdict>, ReadError> {
+    /// Compares a clock with the cluster's, through the leader.
+    pub async fn compare_clocks(&self, query: Query) -> Result<Verdict, ReadError> {
         self.inner.clocks.compare(query).await
     }
 

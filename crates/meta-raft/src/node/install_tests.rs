@@ -24,7 +24,7 @@ use crate::state::State;
 use crate::state::lease_clock::LeaseClock;
 use crate::transport::peers::{LocalIdentity, Peers};
 use crate::types::{Entry, EntryPayload, StoredMembership, Vote, log_id};
-use crate::{BoxFuture, NoHook, Priority, TcpNet, Threads, Timing, Workers};
+use crate::{BoxFuture, NoHook, TcpNet, Threads, Timing, Workers};
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -40,8 +40,8 @@ impl Clock for Stopped {
 struct Stalling(watch::Receiver<bool>);
 
 impl Workers for Stalling {
-    fn dedicated(&self, name: &str, priority: Priority, work: BoxFuture<'static, ()>) -> io::Result<()> {
-        Threads.dedicated(name, priority, work)
+    fn dedicated(&self, name: &str, work: BoxFuture<'static, ()>) -> io::Result<()> {
+        Threads.dedicated(name, work)
     }
 
     fn blocking(&self, work: Box<dyn FnOnce() + Send>) {

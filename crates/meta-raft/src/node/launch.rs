@@ -138,12 +138,7 @@ impl Launch {
             members: members.clone(),
             reads: self.parts.reads.clone(),
             checkpoints: self.parts.checkpoints.clone(),
-            installer: Installer::new(
-                raft.clone(),
-                log.clone(),
-                self.parts.checkpoints.clone(),
-                self.options.timing.install,
-            ),
+            installer: Installer::new(raft.clone(), log.clone(), self.parts.checkpoints.clone()),
             leader_left,
             suspicion,
             beacons: Beacons::new(self.seams.workers.clone()),
@@ -308,7 +303,6 @@ impl Launch {
             let silence = LeaderSilenceMonitor {
                 raft: raft.clone(),
                 peers: peers.clone(),
-                state: self.parts.state.clone(),
                 status: status.clone(),
                 suspicion: suspicion.clone(),
                 timeout,
@@ -339,8 +333,6 @@ impl Launch {
             disk: self.seams.disk.clone(),
             workers: self.seams.workers.clone(),
             state: self.parts.state.clone(),
-            wal: self.disk.wal.clone(),
-            checkpoints: self.parts.checkpoints.clone(),
             writing: Arc::default(),
         }
     }
@@ -371,11 +363,7 @@ impl Launch {
     }
 
     fn round_trip_monitor(&self, status: &watch::Receiver<RaftStatus>) -> RoundTripMonitor {
-        RoundTripMonitor {
-            state: self.parts.state.clone(),
-            peers: self.peers.clone(),
-            status: status.clone(),
-        }
+        RoundTripMonitor { peers: self.peers.clone(), status: status.clone() }
     }
 
     fn checkpoint_scheduler(

@@ -40,10 +40,10 @@ use crate::transport::frame::{self, Frame, Outgoing};
 use crate::transport::idle;
 use crate::transport::link::{Call, Stream, buffered, progress_report, write_frames};
 use crate::transport::message::{
-    Forwarded, Hello, HelloReply, MAGIC, MembershipResponse, NotLeader, PROTOCOL, PROTOCOL_OF_ADMISSION,
-    PROTOCOL_OF_FORMATION, PROTOCOL_OF_REPAIR, PROTOCOL_OF_RESUME, Purpose, Reply, Request,
+    Forwarded, Hello, HelloReply, MAGIC, MembershipResponse, NotLeader, PROTOCOL_OF_ADMISSION,
+    PROTOCOL_OF_REPAIR, Purpose, Reply, Request,
 };
-use crate::transport::peer_error::{OTHER_CLUSTER, REMOVED, REPLACED, UNKNOWN_PROTOCOL};
+use crate::transport::peer_error::{OTHER_CLUSTER, REMOVED, REPLACED};
 use crate::types::TypeConfig;
 
 /// A connection that is idle for this long is closed. A live peer reconnects.
@@ -173,9 +173,7 @@ impl PeerServer {
                 let members = running.as_ref().map(|running| &running.members);
                 admission::respond(&mut stream, cluster_id, members, certificate).await
             }
-            (Purpose::Discovery, _) => {
-                discovery::respond(&mut stream, &self.discovery, hello.protocol, certificate).await
-            }
+            (Purpose::Discovery, _) => discovery::respond(&mut stream, &self.discovery, certificate).await,
             (Purpose::FetchCheckpoint, Some(running))
                 if !*running.members.handler.state.is_trusted.borrow() =>
             {
@@ -198,7 +196,7 @@ impl PeerServer {
             }
             (Purpose::Checkpoint, Some(running)) => running.installer.serve(stream).await,
             (Purpose::FetchCheckpoint, Some(running)) => {
-                checkpoint_server::serve_fetch(stream, hello.protocol, &running.checkpoints).await
+                checkpoint_server::serve_fetch(stream, &running.checkpoints).await
             }
             (Purpose::Beacons, Some(running)) => running.beacons.serve(stream).await,
             (_, None) => Ok(()),
@@ -209,24 +207,22 @@ impl PeerServer {
         if hello.magic != MAGIC {
             return Some("this port is for metastore replicas".into());
         }
-        let is_discovery = matches!(hello.protocol, PROTOCOL_OF_ADMISSION | PROTOCOL_OF_FORMATION)
-            && hello.purpose == Purpose::Discovery;
-        let is_resumable = hello.protocol == PROTOCOL_OF_RESUME
-            && matches!(hello.purpose, Purpose::Checkpoint | Purpose::FetchCheckpoint);
-        let is_repair = hello.protocol == PROTOCOL_OF_REPAIR && hello.purpose == Purpose::FetchCheckpoint;
-        if hello.protocol != PROTOCOL && !is_discovery && !is_resumable && !is_repair {
-            return Some(format!(
-                "{UNKNOWN_PROTOCOL}{} is not supported; this replica uses {PROTOCOL}",
-                hello.protocol
-            ));
-        }
         let cluster_name = self.cluster_name.read();
         if hello.cluster_name != *cluster_name {
             return Some(format!("{OTHER_CLUSTER}{:?}, not {:?}", *cluster_name, hello.cluster_name));
         }
-        if hello.purpose == Purpose::Discovery {
+        // After the name: 0.6.0 repeats a rejected probe with protocol 1, and reports only the second rejection.
+        let Hello { purpose, protocol, .. } = *hello;
+        if !purpose.protocols().contains(&protocol) {
+            return Some(format!(
+                "peer protocol {protocol} is not supported for {purpose:?}; this replica uses {:?}: upgrade the older replica",
+                purpose.protocols()
+            ));
+        }
+        if purpose == Purpose::Discovery {
             return None;
         }
+        let is_repair = protocol == PROTOCOL_OF_REPAIR;
         if is_repair && self.records.get().is_some_and(|records| records.cluster_id == hello.cluster_id) {
             return None;
         }

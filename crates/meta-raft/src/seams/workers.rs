@@ -15,19 +15,10 @@ use tokio::sync::oneshot;
 
 use super::net::BoxFuture;
 
-/// The scheduling priority of a dedicated thread.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Priority {
-    /// The priority of the process.
-    Normal,
-    /// The lowest priority (nice 19).
-    Low,
-}
-
 /// Runs work that would block the async runtime's threads.
 pub trait Workers: Send + Sync + 'static {
     /// Runs `work` to completion on a dedicated thread, where it may block on disk I/O.
-    fn dedicated(&self, name: &str, priority: Priority, work: BoxFuture<'static, ()>) -> io::Result<()>;
+    fn dedicated(&self, name: &str, work: BoxFuture<'static, ()>) -> io::Result<()>;
 
     /// Runs `work` on a thread of a pool. [`blocking`] waits for its result.
     fn blocking(&self, work: Box<dyn FnOnce() + Send>);
@@ -72,13 +63,12 @@ where
 pub(crate) struct WorkerThread {
     workers: Arc<dyn Workers>,
     name: &'static str,
-    priority: Priority,
     queue: Mutex<Option<UnboundedSender<BoxFuture<'static, ()>>>>,
 }
 
 impl WorkerThread {
-    pub(crate) fn new(workers: Arc<dyn Workers>, name: &'static str, priority: Priority) -> Self {
-        Self { workers, name, priority, queue: Mutex::new(None) }
+    pub(crate) fn new(workers: Arc<dyn Workers>, name: &'static str) -> Self {
+        Self { workers, name, queue: Mutex::new(None) }
     }
 
     /// Runs `work` after all work submitted earlier. Fails only if `work` panicked or the thread failed to start.
@@ -113,7 +103,7 @@ impl WorkerThread {
                 work.await;
             }
         };
-        self.workers.dedicated(self.name, self.priority, Box::pin(thread))?;
+        self.workers.dedicated(self.name, Box::pin(thread))?;
         // The thread that was just started holds the receiver.
         let _ = open.send(work);
         *queue = Some(open);
@@ -126,16 +116,9 @@ impl WorkerThread {
 pub struct Threads;
 
 impl Workers for Threads {
-    fn dedicated(&self, name: &str, priority: Priority, work: BoxFuture<'static, ()>) -> io::Result<()> {
+    fn dedicated(&self, name: &str, work: BoxFuture<'static, ()>) -> io::Result<()> {
         let thread = std::thread::Builder::new().name(name.into());
-        thread.spawn(move || {
-            if priority == Priority::Low {
-                // On Linux, priorities are per thread. If this is not permitted, the work runs at normal priority.
-                let _ = rustix::process::setpriority_process(None, 19);
-            }
-            drive(work);
-        })?;
-        Ok(())
+        thread.spawn(move || drive(work)).map(drop)
     }
 
     fn blocking(&self, work: Box<dyn FnOnce() + Send>) {
@@ -193,7 +176,7 @@ mod tests {
             let name = std::thread::current().name().map(str::to_owned);
             let _ = answer.send((name, asked.await));
         };
-        Threads.dedicated("mine", Priority::Low, Box::pin(work)).unwrap();
+        Threads.dedicated("mine", Box::pin(work)).unwrap();
         tokio::task::yield_now().await;
         ask.send(7).unwrap();
         let (name, asked) = answered.await.unwrap();
@@ -203,11 +186,11 @@ mod tests {
     #[tokio::test]
     async fn work_that_can_wait_stays_on_one_thread_even_if_some_panics() {
         let thread = || std::thread::current().id();
-        let low = WorkerThread::new(Arc::new(Threads), "low", Priority::Low);
-        let first = low.run(thread).await.unwrap();
-        assert_eq!(low.run(thread).await.unwrap(), first);
-        assert!(low.run(|| panic!("on purpose")).await.is_err());
-        assert_eq!(low.run(thread).await.unwrap(), first);
+        let worker = WorkerThread::new(Arc::new(Threads), "worker");
+        let first = worker.run(thread).await.unwrap();
+        assert_eq!(worker.run(thread).await.unwrap(), first);
+        assert!(worker.run(|| panic!("on purpose")).await.is_err());
+        assert_eq!(worker.run(thread).await.unwrap(), first);
     }
 
     #[tokio::test]

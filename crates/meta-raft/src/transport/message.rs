@@ -17,14 +17,12 @@ use crate::types::{LogId, TypeConfig, Vote};
 
 /// Starts every hello, to tell a peer from an unrelated client.
 pub(crate) const MAGIC: u32 = 0x4d53_5052;
-/// Version of the messages in this module. `Members` and `StateHashes` require feature level 2, and `Beacons`
-/// and `Suspects` level 5.
-pub(crate) const PROTOCOL: u32 = 1;
-/// Version of the admission requests on a `Discovery` connection, which replicas of feature level 1 reject: see
-/// `membership::admission`.
+/// Version of the messages in this module, on `Calls` and `Beacons` connections.
+const PROTOCOL: u32 = 1;
+/// Version of the admission requests on a `Discovery` connection: see `membership::admission`.
 pub(crate) const PROTOCOL_OF_ADMISSION: u32 = 2;
-/// Version of `Checkpoint` and `FetchCheckpoint` connections that can resume a transfer: see `checkpoint::transfer`.
-pub(crate) const PROTOCOL_OF_RESUME: u32 = 3;
+/// Version of `Checkpoint` and `FetchCheckpoint` connections that transfer a checkpoint: see `checkpoint::transfer`.
+const PROTOCOL_OF_TRANSFER: u32 = 3;
 /// Version of the probes and formation votes on a `Discovery` connection: see `bootstrap::discovery`.
 pub(crate) const PROTOCOL_OF_FORMATION: u32 = 4;
 /// Version of `FetchCheckpoint` connections that ask for single records: see `checkpoint::copies`.
@@ -45,12 +43,24 @@ pub(crate) enum Purpose {
     Beacons,
 }
 
+impl Purpose {
+    /// Returns the protocol versions that a replica serves for this purpose. The first is the default of a hello.
+    pub(crate) fn protocols(self) -> &'static [u32] {
+        match self {
+            Self::Calls | Self::Beacons => &[PROTOCOL],
+            Self::Checkpoint => &[PROTOCOL_OF_TRANSFER],
+            Self::FetchCheckpoint => &[PROTOCOL_OF_TRANSFER, PROTOCOL_OF_REPAIR],
+            Self::Discovery => &[PROTOCOL_OF_FORMATION, PROTOCOL_OF_ADMISSION],
+        }
+    }
+}
+
 /// The first message on a connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hello {
     /// Always [`MAGIC`].
     pub(crate) magic: u32,
-    /// [`PROTOCOL`], or a later version that applies to this purpose.
+    /// One of [`Purpose::protocols`].
     pub(crate) protocol: u32,
     /// The kind of traffic that follows.
     pub(crate) purpose: Purpose,
@@ -104,7 +114,7 @@ pub(crate) enum Request {
         /// The leader's term.
         term: u64,
     },
-    /// A `cluster_clock::Query` for the leader, as JSON. A replica of 0.5.0 or older closes the connection.
+    /// A `cluster_clock::Query` for the leader, as JSON.
     Clock(String),
 }
 
@@ -252,8 +262,8 @@ impl Append {
 
 /// Drops a commit position from a later term than the sender's vote.
 ///
-/// In a replica of an earlier release, a replication task that outlives its term can pair its old vote with the commit
-/// position of a later term. The follower would then apply entries that the later leader has overwritten.
+/// A replication task that outlived its term could pair its old vote with such a position. The follower would then apply
+/// entries that the later leader has overwritten.
 fn valid_commit(vote: &Vote, commit: Option<LogId>) -> Option<LogId> {
     commit.filter(|commit| crate::types::term_of(commit) <= vote.leader_id.term)
 }

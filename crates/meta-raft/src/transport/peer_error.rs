@@ -1,13 +1,11 @@
 //! Decodes the errors that a peer reports.
 //!
-//! The wire format has only a text. Its prefix serves as the error code, so replicas of all releases must keep the prefixes.
+//! The wire format has only a text. Its prefix serves as the error code, so the prefixes must not change.
 
 use std::io;
 
 use meta_types::Revision;
 
-/// Prefix of the rejection of a hello with an unknown protocol.
-pub(crate) const UNKNOWN_PROTOCOL: &str = "peer protocol ";
 /// Prefix of the failure of a checkpoint transfer if the receiver is at fault, for example because its disk is full.
 pub(crate) const CANNOT_STORE: &str = "cannot store the checkpoint: ";
 /// Prefix of the rejection of a hello that names another cluster. The peer's own cluster name follows, in quotes.
@@ -22,7 +20,6 @@ pub(crate) const REMOVED: &str = "the certificate is revoked, and its holder is 
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) enum PeerError {
-    UnknownProtocol(String),
     CannotStore(String),
     /// The text, and the name of the peer's cluster.
     OtherCluster(String, String),
@@ -39,7 +36,6 @@ impl PeerError {
         }
         let error = match cluster_name(&reason) {
             Some(name) => Self::OtherCluster(reason, name),
-            None if reason.starts_with(UNKNOWN_PROTOCOL) => Self::UnknownProtocol(reason),
             None if reason.starts_with(CANNOT_STORE) => Self::CannotStore(reason),
             None if reason.starts_with(REMOVED) => Self::Removed(reason),
             None => Self::Other(reason),
@@ -72,10 +68,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_texts_of_earlier_releases_are_decoded() {
+    fn the_prefixes_are_frozen() {
         let decode = |reason: &str| PeerError::decode(reason.to_owned(), io::ErrorKind::Other);
-        let old = decode("peer protocol 2 is not supported; this replica uses 1");
-        assert!(matches!(PeerError::of(&old), Some(PeerError::UnknownProtocol(_))));
         let full = decode("cannot store the checkpoint: no space");
         assert!(matches!(PeerError::of(&full), Some(PeerError::CannotStore(_))));
         assert_eq!(full.to_string(), "cannot store the checkpoint: no space");

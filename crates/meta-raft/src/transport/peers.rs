@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::link::{self, Link, Stream};
-use super::message::{Hello, MAGIC, PROTOCOL, Purpose};
+use super::message::{Hello, MAGIC, Purpose};
 use super::meter::PeerMeter;
 use super::peer_error::Rival;
 use crate::seams::net::Net;
@@ -34,7 +34,7 @@ impl LocalIdentity {
     pub(crate) fn hello(&self, purpose: Purpose, to: u64) -> Hello {
         Hello {
             magic: MAGIC,
-            protocol: PROTOCOL,
+            protocol: purpose.protocols()[0],
             purpose,
             cluster_id: self.cluster_id,
             cluster_name: self.cluster_name.clone(),

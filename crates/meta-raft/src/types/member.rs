@@ -99,9 +99,6 @@ pub enum ChangeRejection {
     /// After the change, the reachable voters would not form a quorum.
     #[error("the reachable voters would not form a quorum after the change")]
     LosesMajority,
-    /// The cluster's feature level is too low for this change.
-    #[error("a member runs an older version: upgrade all members first")]
-    OldMember,
 }
 
 /// The reason why a membership change did not report success.

@@ -347,7 +347,7 @@ pub struct PastIndex(pub u64);
 pub async fn write_until_purged(cluster: &Cluster, Via(via): Via, PastIndex(index): PastIndex) {
     /// A few values of this size trigger a checkpoint.
     const VALUE_BYTES: usize = 1000;
-    /// Checkpoints are written at the lowest thread priority, so they are slow on a busy machine.
+    /// Checkpoints are paced, so they are slow on a busy machine.
     const PURGED_WITHIN: Duration = Duration::from_secs(60);
     /// The pause between writes, which leaves CPU time to the checkpoint thread.
     const PAUSE: Duration = Duration::from_millis(1);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use meta_raft::{BoxFuture, Priority, StartError, Threads, Workers};
+use meta_raft::{BoxFuture, StartError, Threads, Workers};
 use meta_types::limits::FEATURE_LEVEL;
 
 use crate::common::*;
@@ -62,8 +62,8 @@ async fn a_single_replica_forms_a_cluster_and_restarts() {
 struct UnevenDisk;
 
 impl Workers for UnevenDisk {
-    fn dedicated(&self, name: &str, priority: Priority, work: BoxFuture<'static, ()>) -> io::Result<()> {
-        Threads.dedicated(name, priority, work)
+    fn dedicated(&self, name: &str, work: BoxFuture<'static, ()>) -> io::Result<()> {
+        Threads.dedicated(name, work)
     }
 
     fn blocking(&self, work: Box<dyn FnOnce() + Send>) {
@@ -101,8 +101,8 @@ struct LateWorkers {
 }
 
 impl Workers for LateWorkers {
-    fn dedicated(&self, name: &str, priority: Priority, work: BoxFuture<'static, ()>) -> io::Result<()> {
-        Threads.dedicated(name, priority, work)
+    fn dedicated(&self, name: &str, work: BoxFuture<'static, ()>) -> io::Result<()> {
+        Threads.dedicated(name, work)
     }
 
     fn blocking(&self, work: Box<dyn FnOnce() + Send>) {

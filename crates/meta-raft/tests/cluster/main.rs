@@ -25,3 +25,4 @@ mod silent_leader;
 mod slow_links;
 mod slow_net;
 mod stored_values;
+mod upgrade;

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use meta_raft::{BoxFuture, Priority, Threads, Workers};
+use meta_raft::{BoxFuture, Threads, Workers};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::common::*;
@@ -20,8 +20,8 @@ impl Workers for BeaconsOnRuntime {
     // Beacons are sent by `Workers::periodic`. `Threads` overrides that method to start a thread. This type keeps the
     // trait's default, which spawns a task.
 
-    fn dedicated(&self, name: &str, priority: Priority, work: BoxFuture<'static, ()>) -> io::Result<()> {
-        Threads.dedicated(name, priority, work)
+    fn dedicated(&self, name: &str, work: BoxFuture<'static, ()>) -> io::Result<()> {
+        Threads.dedicated(name, work)
     }
 
     fn blocking(&self, work: Box<dyn FnOnce() + Send>) {

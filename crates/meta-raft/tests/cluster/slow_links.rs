@@ -13,13 +13,6 @@ use crate::slow_net::{Shape, SlowNet};
 
 const KB: usize = 1000;
 
-/// Whether a checkpoint holds the whole state, or only the changes since the previous checkpoint.
-#[derive(Clone, Copy, PartialEq)]
-enum Checkpoints {
-    Full,
-    Incremental,
-}
-
 /// Sets timeouts that are much shorter than the transfers in these tests.
 fn short_timeouts(options: &mut RaftOptions) {
     options.checkpoints.min_log_bytes = 8 * 1024;
@@ -66,12 +59,8 @@ async fn write_checkpoints_of_kb(cluster: &Cluster, through: usize, sizes: &[usi
 }
 
 /// Like [`with_stopped_follower`], but the log is purged, so the follower needs a checkpoint of about 330 KB.
-async fn with_follower_behind_the_log(checkpoints: Checkpoints) -> (Cluster, usize, usize) {
-    let adjust = |options: &mut RaftOptions| {
-        short_timeouts(options);
-        options.checkpoints.incremental = checkpoints == Checkpoints::Incremental;
-    };
-    let (cluster, leader, follower) = with_stopped_follower(adjust).await;
+async fn with_follower_behind_the_log() -> (Cluster, usize, usize) {
+    let (cluster, leader, follower) = with_stopped_follower(short_timeouts).await;
     let indexes = write_checkpoints_of_kb(&cluster, leader, &[20, 60, 240]).await;
     // The log is purged up to the second newest checkpoint.
     for handle in cluster.nodes.iter().filter_map(|node| node.handle.as_ref()) {
@@ -104,11 +93,7 @@ impl ApplyHook for Installs {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_push_resumes_although_a_newer_checkpoint_exists() {
-    tokio::join!(resume_a_push(Checkpoints::Full), resume_a_push(Checkpoints::Incremental));
-}
-
-async fn resume_a_push(checkpoints: Checkpoints) {
-    let (mut cluster, leader, follower) = with_follower_behind_the_log(checkpoints).await;
+    let (mut cluster, leader, follower) = with_follower_behind_the_log().await;
     let revision = cluster.at(leader).core().read().revision();
     let shape = Shape { cut_after: Some(200 * KB), stays_cut: true, ..Shape::default() };
     let net = cluster.nodes[follower].use_net(SlowNet::new(shape)).await;
@@ -118,16 +103,8 @@ async fn resume_a_push(checkpoints: Checkpoints) {
 
     // Trigger exactly one newer checkpoint while the link is down. A second one would purge entries that the follower
     // needs, because the leader retains only 128 KiB of log for a receiver.
-    // One large entry can trigger two checkpoints: before and after it is applied. So write either one small entry, or
-    // two entries that reach the checkpoint threshold only together.
-    let newer = match checkpoints {
-        Checkpoints::Incremental => write_entry_of_kb(&cluster, leader, 30).await,
-        Checkpoints::Full => {
-            let first = write_entry_of_kb(&cluster, leader, 280).await;
-            write_entry_of_kb(&cluster, leader, 100).await;
-            first
-        }
-    };
+    // One large entry can trigger two checkpoints: before and after it is applied. So write a small one.
+    let newer = write_entry_of_kb(&cluster, leader, 30).await;
     wait_for(cluster.at(leader), |status| status.checkpoint >= Some(newer)).await;
     net.reshape(|shape| shape.stays_cut = false);
     wait_for_same_state(&cluster).await;
@@ -140,14 +117,7 @@ async fn resume_a_push(checkpoints: Checkpoints) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_push_completes_and_a_fetch_resumes() {
-    tokio::join!(
-        push_slowly_and_resume_a_fetch(Checkpoints::Full),
-        push_slowly_and_resume_a_fetch(Checkpoints::Incremental)
-    );
-}
-
-async fn push_slowly_and_resume_a_fetch(checkpoints: Checkpoints) {
-    let (mut cluster, _, follower) = with_follower_behind_the_log(checkpoints).await;
+    let (mut cluster, _, follower) = with_follower_behind_the_log().await;
     // At this rate the push takes about 1.3 s, which exceeds the install timeout of 500 ms.
     cluster.nodes[follower].use_net(SlowNet::new(Shape { rate: Some(250 * KB), ..Shape::default() })).await;
     cluster.nodes[follower].start().await;
@@ -160,23 +130,6 @@ async fn push_slowly_and_resume_a_fetch(checkpoints: Checkpoints) {
     wait_for_same_state(&cluster).await;
     // The checkpoint has about 330 KB, and the link broke after every 100 KB.
     assert!(net.shape().cuts >= 3, "{:?}", net.shape());
-    cluster.stop().await;
-}
-
-/// Protocol 1 is the checkpoint transfer of older releases, which cannot resume.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn push_and_fetch_fall_back_to_protocol_1() {
-    let (mut cluster, _, follower) = with_follower_behind_the_log(Checkpoints::Full).await;
-    let net = SlowNet::new(Shape { legacy: true, ..Shape::default() });
-    cluster.nodes[follower].use_net(net.clone()).await;
-    cluster.nodes[follower].start().await;
-    wait_for_same_state(&cluster).await;
-
-    lose_checkpoints(&mut cluster, follower).await;
-    cluster.nodes[follower].use_net(net.clone()).await;
-    cluster.nodes[follower].start().await;
-    wait_for_same_state(&cluster).await;
-    assert_eq!(net.shape().transferred, 0, "the resumable protocol was not used");
     cluster.stop().await;
 }
 

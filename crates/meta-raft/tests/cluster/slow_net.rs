@@ -10,23 +10,21 @@ use tokio::sync::watch;
 
 /// In the hello message that opens a connection, the protocol number follows these bytes.
 const MAGIC: [u8; 4] = 0x4d53_5052u32.to_le_bytes();
-/// The protocol number of resumable checkpoint transfers.
-const RESUMABLE_PROTOCOL: u8 = 3;
+/// The protocol number of checkpoint transfers.
+const TRANSFER_PROTOCOL: u8 = 3;
 
 /// The network's traffic shaping, and counters of its traffic.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Shape {
     /// The inbound bandwidth of each connection, in bytes per second.
     pub rate: Option<usize>,
-    /// Resumable transfers break each time they have delivered this many bytes.
+    /// Transfers break each time they have delivered this many bytes.
     pub cut_after: Option<usize>,
-    /// After the first cut, resumable transfers cannot connect.
+    /// After the first cut, transfers cannot connect.
     pub stays_cut: bool,
-    /// Peers reject the resumable protocol, as older releases do. Transfers then use protocol 1, which cannot resume.
-    pub legacy: bool,
     /// The number of connections broken so far.
     pub cuts: usize,
-    /// Bytes that resumable transfers delivered.
+    /// Bytes that transfers delivered.
     pub transferred: usize,
 }
 
@@ -107,30 +105,24 @@ impl SlowNet {
         }
     }
 
-    /// Forwards the hello message, and returns whether it opens a resumable transfer.
+    /// Forwards the hello message, and returns whether it opens a transfer.
     async fn relay_hello(
         &self,
         from: &mut (impl AsyncRead + Unpin),
         to: &mut (impl AsyncWrite + Unpin),
     ) -> io::Result<bool> {
-        let (length, _checksum) = (from.read_u32_le().await?, from.read_u32_le().await?);
+        let (length, checksum) = (from.read_u32_le().await?, from.read_u32_le().await?);
         let mut body = vec![0; length as usize];
         from.read_exact(&mut body).await?;
         let protocol_offset =
             body.windows(4).position(|bytes| bytes == MAGIC).expect("the first message is a hello")
                 + MAGIC.len();
         let shape = self.shape();
-        if body[protocol_offset] == RESUMABLE_PROTOCOL && shape.legacy {
-            // The peer rejects this unknown protocol number, as an old release rejects the resumable one.
-            body[protocol_offset] = 99;
-        }
-        let is_transfer = body[protocol_offset] == RESUMABLE_PROTOCOL;
+        let is_transfer = body[protocol_offset] == TRANSFER_PROTOCOL;
         if is_transfer && shape.stays_cut && shape.cuts > 0 {
             return Err(io::ErrorKind::ConnectionReset.into());
         }
-        // Recompute the checksum, because the body may have changed.
-        to.write_all(&[&length.to_le_bytes()[..], &crc32c::crc32c(&body).to_le_bytes(), &body].concat())
-            .await?;
+        to.write_all(&[&length.to_le_bytes()[..], &checksum.to_le_bytes(), &body].concat()).await?;
         Ok(is_transfer)
     }
 }

@@ -133,23 +133,6 @@ async fn puts_with_ignore_value_trigger_checkpoints_although_the_log_barely_grow
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_checkpoint_is_converted_to_an_incremental_one_without_further_writes() {
-    let mut cluster = cluster_with_values(1, |options| {
-        small_log(options);
-        options.checkpoints.incremental = false;
-    })
-    .await;
-    assert_eq!(value_bytes(&cluster, 0), 0, "a full checkpoint has no value files");
-    cluster.nodes[0].stop().await;
-    cluster.nodes[0].options.checkpoints.incremental = true;
-    cluster.nodes[0].start().await;
-    let stored = || cluster.at(0).core().read().lookup(&RangeRequest::prefix("big")).unwrap().stored_bytes();
-    wait_until("all large values are in value files", || stored() == TOTAL_VALUE_BYTES as u64).await;
-    assert_values(cluster.at(0));
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lagging_member_receives_only_what_it_lacks() {
     let mut cluster = cluster_with_values(3, values_on_disk).await;
     let leader = cluster.leader().await;

@@ -1,6 +1,7 @@
 //! Passes the clocks of this replica and of its clients to the leader. `cluster_clock` has the protocol.
 
 use cluster_clock::{Ballot, ClusterClock, METADATA_KEY, Query, Role, Verdict};
+use futures_util::TryFutureExt as _;
 use meta_raft::ReadError;
 use meta_types::{Op, PutRequest, Txn};
 use tonic::metadata::BinaryMetadataValue;
@@ -13,7 +14,8 @@ use crate::auth::need::Need;
 impl Context {
     /// Keeps this process's calendar current, and votes with its clock as the member `name`.
     pub(crate) async fn follow_clock(&self, name: &str) {
-        ClusterClock::voting(Role::Replica, name).follow(|query| self.compare_clocks(query)).await;
+        let ask = |query| self.compare_clocks(query).map_ok(Some);
+        ClusterClock::voting(Role::Replica, name).follow(ask).await;
     }
 
     /// Returns the verdict for the metadata of a `Status` response, if the request has a query.
@@ -28,7 +30,7 @@ impl Context {
         query.ballot.take_if(|ballot| !self.may_cast(&Caller::of(request), ballot));
         let no_leader = |_| Status::unavailable(meta_api::status::NO_LEADER);
         let verdict = self.compare_clocks(query).await.map_err(no_leader)?;
-        let json = verdict.and_then(|verdict| serde_json::to_vec(&verdict).ok());
+        let json = serde_json::to_vec(&verdict).ok();
         Ok(json.map(|json| BinaryMetadataValue::from_bytes(&json)))
     }
 
@@ -46,7 +48,7 @@ impl Context {
             && self.policy.check(&self.core.read(), caller, Need::Txn(&register)).is_ok()
     }
 
-    async fn compare_clocks(&self, query: Query) -> Result<Option<Verdict>, ReadError> {
+    async fn compare_clocks(&self, query: Query) -> Result<Verdict, ReadError> {
         // A leader without a quorum hears only of the hosts on its side of a partition.
         if !*self.has_leader.borrow() {
             return Err(ReadError::Timeout);

@@ -86,9 +86,9 @@ pub trait Consensus: Send + Sync + 'static {
     fn damage_report(&self) -> DamageReport {
         DamageReport::default()
     }
-    /// Compares a clock with the cluster's, through the leader. Returns `None` if the leader's release cannot do that.
-    fn compare_clocks(&self, _query: Query) -> BoxFuture<'_, Result<Option<Verdict>, ReadError>> {
-        Box::pin(async { Ok(None) })
+    /// Compares a clock with the cluster's, through the leader.
+    fn compare_clocks(&self, _query: Query) -> BoxFuture<'_, Result<Verdict, ReadError>> {
+        Box::pin(async { Err(ReadError::Timeout) })
     }
 }
 
@@ -182,7 +182,7 @@ impl Consensus for RaftHandle {
         Self::damage_report(self)
     }
 
-    fn compare_clocks(&self, query: Query) -> BoxFuture<'_, Result<Option<Verdict>, ReadError>> {
+    fn compare_clocks(&self, query: Query) -> BoxFuture<'_, Result<Verdict, ReadError>> {
         Box::pin(Self::compare_clocks(self, query))
     }
 }

@@ -149,9 +149,7 @@ fn change_error(error: &ChangeError) -> Status {
         ChangeRejection::LosesMajority => Status::failed_precondition(
             "etcdserver: re-configuration failed due to not enough started members",
         ),
-        ChangeRejection::TooManyMembers | ChangeRejection::OldMember => {
-            Status::failed_precondition(format!("metastore: {rejection}"))
-        }
+        ChangeRejection::TooManyMembers => Status::failed_precondition(format!("metastore: {rejection}")),
     }
 }
 

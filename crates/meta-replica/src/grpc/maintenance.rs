@@ -262,16 +262,13 @@ impl Maintenance for MaintenanceService {
             let requested = request.get_ref().revision;
             context.admit_local(&request)?;
             self.admit_audited(&request, "HashKV")?;
-            let (snapshot, level) = {
-                let core = context.core.read();
-                (core.snapshot(), core.cluster().map_or(0, |cluster| cluster.feature_level))
-            };
+            let snapshot = context.core.read().snapshot();
             let revision = snapshot.revision();
             let hash_revision = if requested > 0 { requested } else { revision };
             // As in etcd, -1 stands for no compaction. JSON would omit a 0.
             let compact_revision = Some(snapshot.compact_revision()).filter(|at| *at > 0).unwrap_or(-1);
             let of = if active(Control::HashKvOfNewest) { revision } else { hash_revision };
-            let hash = blocking(&*context.workers, move || snapshot.hash_kv(of, level)).await;
+            let hash = blocking(&*context.workers, move || snapshot.hash_kv(of)).await;
             let hash = hash.map_err(|_| Status::internal("the hashing task failed"))?;
             let hash = fold(hash.map_err(|rejection| refusal_to_status(&rejection))?);
             let header = context.header(revision);

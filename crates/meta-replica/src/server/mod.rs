@@ -143,9 +143,7 @@ impl Routes {
 fn join_wait<B>(request: &Request<B>) -> Duration {
     let headers = request.headers();
     let agent = headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
-    // Those of releases up to 0.5.0 have tonic's user agent. Unlike the crate `etcd-client`, they send a deadline.
-    let is_own_client = agent.starts_with(meta_api::USER_AGENT)
-        || (agent.starts_with("tonic/0.14.") && headers.contains_key("grpc-timeout"));
+    let is_own_client = agent.starts_with(meta_api::USER_AGENT);
     let requires_leader = headers.get("hasleader").is_some_and(|value| value == "true");
     if is_grpc(headers) && !is_own_client && !requires_leader {
         GRPC_JOIN_WAIT
@@ -366,10 +364,10 @@ mod tests {
         assert_eq!(wait("user-agent", "metastore tonic/0.14.2"), JOIN_WAIT);
         assert_eq!(wait("hasleader", "true"), JOIN_WAIT);
         assert_eq!(join_wait(&Request::new(())), JOIN_WAIT);
-        let released = Request::builder()
+        let with_deadline = Request::builder()
             .header("content-type", "application/grpc")
             .header("user-agent", "tonic/0.14.2");
-        assert_eq!(join_wait(&released.header("grpc-timeout", "5S").body(()).unwrap()), JOIN_WAIT);
+        assert_eq!(join_wait(&with_deadline.header("grpc-timeout", "5S").body(()).unwrap()), GRPC_JOIN_WAIT);
     }
 
     #[tokio::test(start_paused = true)]

@@ -90,10 +90,6 @@ fn change(DiskSpace { free, needed }: DiskSpace, raised: bool, sufficient_for: D
 
 async fn set(context: &Context, alarm: Alarm, raised: bool, space: DiskSpace) {
     let command = Command::SetAlarm { alarm, raised };
-    let level = context.core.read().cluster().map_or(0, |cluster| cluster.feature_level);
-    if level < command.feature_level() {
-        return;
-    }
     let DiskSpace { free, needed } = space;
     match context.consensus.propose_in(None, &command, PROPOSE_TIMEOUT).await {
         Ok(_) if raised => {

@@ -8,8 +8,7 @@ use tonic::{Code, Request, Status, Streaming};
 
 use crate::rig::{SingleReplica, within};
 
-/// Requests a snapshot. With no `headers`, the request is that of an old metactl, which predates the format header. The
-/// replica recognizes such a client by tonic's default user agent.
+/// Requests a snapshot. Unless `headers` have a user agent, the request has tonic's.
 async fn snapshot(
     single: &SingleReplica,
     headers: &[(&'static str, &str)],
@@ -21,21 +20,16 @@ async fn snapshot(
     Ok(MaintenanceClient::new(single.channel().await).snapshot(request).await?.into_inner())
 }
 
-/// The format header has the highest priority. Without it, an old metactl gets the native format, and every other
-/// client gets the configured default.
+/// Without the format header, every client gets the configured default.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_format_depends_on_the_header_the_client_and_the_config() {
+async fn the_format_depends_on_the_header_and_the_config() {
     use SnapshotFormat::{Etcd, Native};
     for default in [Native, Etcd] {
         let single = SingleReplica::start_with(|options| options.snapshot_format = default).await;
         let other_client = ("user-agent", "grpc-go/1.80.0");
         for (headers, expected) in [
-            (&[][..], Native),
-            // An old metactl behind a proxy.
-            (&[("x-forwarded-for", "10.0.0.1")], Native),
+            (&[][..], default),
             (&[other_client], default),
-            // An old metactl never sends this header with a snapshot request, but etcd's Rust clients may.
-            (&[("hasleader", "true")], default),
             (&[(FORMAT_HEADER, "etcd")], Etcd),
             (&[(FORMAT_HEADER, "native"), other_client], Native),
         ] {

@@ -8,7 +8,7 @@ use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::kv_client::KvClient;
 use meta_api::pb::etcdserverpb::lease_client::LeaseClient;
 use meta_api::pb::etcdserverpb::maintenance_client::MaintenanceClient;
-use meta_raft::{Net as _, Priority, Seams, TcpNet, Threads, Workers};
+use meta_raft::{Net as _, Seams, TcpNet, Threads, Workers};
 use meta_replica::{Ports, Replica, ReplicaOptions};
 use process_kit::{Shutdown, SystemClock, SystemRng};
 use tokio::sync::RwLock;
@@ -95,8 +95,8 @@ async fn a_quorum_outage_does_not_count_against_a_lease_ttl() {
 struct HangingDisk(Arc<RwLock<()>>);
 
 impl Workers for HangingDisk {
-    fn dedicated(&self, name: &str, priority: Priority, work: BoxFuture<'static, ()>) -> std::io::Result<()> {
-        Threads.dedicated(name, priority, work)
+    fn dedicated(&self, name: &str, work: BoxFuture<'static, ()>) -> std::io::Result<()> {
+        Threads.dedicated(name, work)
     }
 
     fn blocking(&self, work: Box<dyn FnOnce() + Send>) {

@@ -72,13 +72,10 @@ struct Directory {
 
 impl SledGenerations {
     /// Opens a directory, creating it if needed, and removes the files of interrupted builds and loads.
-    pub fn open_dir(dir: &Path) -> Result<Self, GenerationError> {
-        Self::open_dir_with(dir, drop)
-    }
-
-    /// Like [`Self::open_dir`], and passes the duration of each commit to `on_commit`. A commit is the rename and the
-    /// directory sync that publish a generation. Its data is already synced then, so its size does not matter.
-    pub fn open_dir_with(
+    ///
+    /// Passes the duration of each commit to `on_commit`. A commit is the rename and the directory sync that publish a
+    /// generation. Its data is already synced then, so its size does not matter.
+    pub fn open_dir(
         dir: &Path,
         on_commit: impl Fn(Duration) + Send + Sync + 'static,
     ) -> Result<Self, GenerationError> {

@@ -104,7 +104,7 @@ fn disk_generations_pass_the_suite() {
 fn sled_generations_pass_the_suite() {
     let home = tempfile::tempdir().unwrap();
     let dir = home.path().join("checkpoints");
-    suite(&|| Box::new(SledGenerations::open_dir(&dir).unwrap()));
+    suite(&|| Box::new(SledGenerations::open_dir(&dir, drop).unwrap()));
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn open_removes_the_leftovers_of_interrupted_builds_and_reads() {
         fs::create_dir_all(home.path().join(name)).unwrap();
     }
     fs::create_dir(home.path().join("somebody-elses")).unwrap();
-    let generations = SledGenerations::open_dir(home.path()).unwrap();
+    let generations = SledGenerations::open_dir(home.path(), drop).unwrap();
     assert!(generations.list().unwrap().is_empty());
     assert_eq!(tree::names(home.path()).unwrap(), ["somebody-elses"]);
 }
@@ -186,7 +186,7 @@ fn write_block_index(dir: &Path, content: &[Record]) {
 #[test]
 fn a_damaged_generation_with_a_block_index_reads_correctly_or_fails() {
     let home = tempfile::tempdir().unwrap();
-    let generations = SledGenerations::open_dir(home.path()).unwrap();
+    let generations = SledGenerations::open_dir(home.path(), drop).unwrap();
     let content = records(300);
     let built = build(&generations, POSITION, &content);
     let dir = home.path().join(&built.name);
@@ -219,7 +219,7 @@ fn a_damaged_generation_with_a_block_index_reads_correctly_or_fails() {
 #[test]
 fn any_damaged_file_of_a_generation_that_sled_reads_is_reported() {
     let home = tempfile::tempdir().unwrap();
-    let generations = SledGenerations::open_dir(home.path()).unwrap();
+    let generations = SledGenerations::open_dir(home.path(), drop).unwrap();
     let content = records(300);
     let older = build(&generations, POSITION, &content);
     let newer = build(&generations, POSITION, &content);
@@ -250,7 +250,7 @@ fn any_damaged_file_of_a_generation_that_sled_reads_is_reported() {
 #[test]
 fn reading_does_not_modify_a_sled_generation() {
     let home = tempfile::tempdir().unwrap();
-    let generations = SledGenerations::open_dir(home.path()).unwrap();
+    let generations = SledGenerations::open_dir(home.path(), drop).unwrap();
     for count in [0, 1, 300, 3000, 7001] {
         let built = build(&generations, POSITION, &records(count));
         let sled_dir = home.path().join(&built.name).join("sled");
@@ -268,7 +268,7 @@ fn reading_does_not_modify_a_sled_generation() {
 #[test]
 fn sled_writes_each_block_once() {
     let home = tempfile::tempdir().unwrap();
-    let generations = SledGenerations::open_dir(home.path()).unwrap();
+    let generations = SledGenerations::open_dir(home.path(), drop).unwrap();
     let built = build(&generations, POSITION, &records(50_000));
     let file = fs::metadata(home.path().join(&built.name).join("sled/db")).unwrap().len();
     // Allow 10% of overhead plus 1 MiB, because sled allocates in segments of 512 KiB.
@@ -345,7 +345,7 @@ fn version_1_of_a_sled_generation_loads() {
     for (name, bytes) in SLED_V1 {
         fs::write(dir.join(name), bytes).unwrap();
     }
-    let generations = SledGenerations::open_dir(home.path()).unwrap();
+    let generations = SledGenerations::open_dir(home.path(), drop).unwrap();
     let golden = listed(&generations).remove(0);
     assert_eq!((golden.position, &golden.extra[..]), (POSITION, &b"members"[..]));
     assert_eq!(read(&generations, &golden).unwrap(), records(GOLDEN_RECORDS));

@@ -171,13 +171,6 @@ impl Tables {
         self.files.lock().distrusted.insert(name);
     }
 
-    /// Renames a damaged table, so that no checkpoint that has it can be loaded after a restart.
-    pub fn quarantine(&self, name: TableName) -> Result<(), TableError> {
-        let path = self.path(name, "");
-        ignore_missing(self.disk.rename(&path, &self.path(name, DAMAGED))).map_err(TableError::io(&path))?;
-        self.disk.sync_dir(&self.dir).map_err(TableError::io(&self.dir))
-    }
-
     /// Deletes all tables except those in `keep` and those that are still in use. Returns true if any is in use.
     pub fn remove_unused(&self, keep: &BTreeSet<TableName>) -> Result<bool, TableError> {
         let mut files = self.files.lock();

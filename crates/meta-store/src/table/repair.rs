@@ -132,7 +132,7 @@ impl Tables {
         names.into_iter().filter_map(|name| self.open(name).ok()).collect()
     }
 
-    /// Undoes [`Tables::quarantine`], so that the files' intact records can be used.
+    /// Renames back the tables that were set aside as damaged, up to feature level 6, so that their intact records can be used.
     pub fn reinstate(&self) -> Result<(), TableError> {
         let mut files = self.files.lock();
         for file in std::mem::take(&mut files.quarantined) {

@@ -255,7 +255,7 @@ impl Wal {
         self.writer.lock().restore_reserve();
     }
 
-    /// Enables the reuse of purged segment files. Binaries below feature level 4 cannot read such a log.
+    /// Enables the reuse of purged segment files. The directory must be marked with feature level 4 or higher.
     pub fn reuse_segments(&self) {
         self.writer.lock().reuse_segments();
     }

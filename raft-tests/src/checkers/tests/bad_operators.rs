@@ -65,7 +65,7 @@ fn snapshot(core: &Core) -> OperatorResponse {
 }
 
 fn hash_kv(core: &Core) -> OperatorResponse {
-    let hash = core.snapshot().hash_at(6).unwrap(); // Revision 6 is above the compaction to 4.
+    let hash = core.snapshot().hash_kv(6).unwrap(); // Revision 6 is above the compaction to 4.
     OperatorResponse::HashKv {
         revision: core.revision(),
         requested_revision: 6,

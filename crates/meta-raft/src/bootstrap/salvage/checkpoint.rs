@@ -10,6 +10,7 @@ use meta_store::table::Kind;
 
 use super::log::Log;
 use super::{Loss, key_of};
+use crate::bootstrap::upgrade;
 use crate::checkpoint::copies::{Search, Wanted};
 use crate::checkpoint::error::CheckpointError;
 use crate::checkpoint::remains::Remains;
@@ -67,7 +68,7 @@ impl Base {
 
     fn of(storage: &Storage, generation: &Generation, log: &Log) -> Result<Self, CheckpointError> {
         let Some(remains) = Remains::of(storage, generation)? else {
-            return Ok(Self { core: storage.load(generation)?.core, ..Self::default() });
+            return Ok(Self { core: upgrade::read_full(storage, generation)?.0, ..Self::default() });
         };
         let values = Arc::new(Values { tables: storage.source(&remains.sets), copies: OnceLock::new() });
         let mut base = Self::import(storage, &remains, values.clone())

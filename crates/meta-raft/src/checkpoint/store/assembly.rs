@@ -1,4 +1,4 @@
-//! Assembles a peer's incremental checkpoint from the tables on this disk and the records that the peer sends.
+//! Assembles a peer's checkpoint from the tables on this disk and the records that the peer sends.
 //!
 //! Any table can contribute, also one of a damaged checkpoint or of an interrupted transfer. So nothing that was
 //! received is sent again, even if the next transfer is of another checkpoint or from another peer.
@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::{Buf as _, Bytes};
-use meta_store::Position;
 use meta_store::generation::Record;
 use meta_store::table::{Kind, RecordId, Selection, TableError, TableSet, TableWriter};
+use meta_store::{Generation, Position};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{CheckpointData, CheckpointError, Checkpoints};
+use super::{CheckpointData, CheckpointError, Checkpoints, meta};
 use crate::checkpoint::storage::Storage;
 use crate::checkpoint::transfer::{Fingerprint, LISTED_BYTES, Progress, RESUME_WINDOW};
 use crate::types::SnapshotMeta;
@@ -28,11 +28,10 @@ struct Collected {
     writer: TableWriter,
 }
 
-/// A peer's incremental checkpoint that is being received.
+/// A peer's checkpoint that is being received.
 pub(crate) struct Assembly {
     fingerprint: Fingerprint,
     position: Position,
-    /// `records` counts the complete steps, and `bytes` what was received.
     pub(crate) progress: Progress,
     state: Vec<Record>,
     collected: [Collected; 2],
@@ -45,12 +44,6 @@ pub(crate) struct Assembly {
 pub(super) struct Suspended {
     assembly: Assembly,
     _expiry: AbortOnDropHandle<()>,
-}
-
-impl Suspended {
-    pub(super) fn progress(&self) -> (Fingerprint, Progress) {
-        (self.assembly.fingerprint, self.assembly.progress)
-    }
 }
 
 impl Assembly {
@@ -79,7 +72,7 @@ impl Assembly {
             return Err(self.invalid("it is larger than its sender announced"));
         }
         self.state.extend(records);
-        self.progress.records += 1;
+        self.progress.steps += 1;
         Ok(())
     }
 
@@ -113,7 +106,7 @@ impl Assembly {
                 self.wanted.push_back((kind, id, len as usize));
             }
         }
-        self.progress.records += u64::from(self.wanted.is_empty());
+        self.progress.steps += u64::from(self.wanted.is_empty());
         Ok(bits.into())
     }
 
@@ -127,7 +120,7 @@ impl Assembly {
                 next.ok_or_else(|| self.invalid("the sender's records do not match its list"))?;
             self.collected[kind as usize].writer.push(id, &block[..len])?;
             block = &block[len..];
-            self.progress.records += u64::from(self.wanted.is_empty());
+            self.progress.steps += u64::from(self.wanted.is_empty());
         }
         if self.unflushed >= FLUSH_BYTES {
             self.unflushed = 0;
@@ -197,6 +190,14 @@ impl Checkpoints {
         Ok(())
     }
 
+    /// Returns the fingerprint and progress of the interrupted transfer, if there is one.
+    pub(crate) fn partial(&self) -> Option<(Fingerprint, Progress)> {
+        self.suspended
+            .lock()
+            .as_ref()
+            .map(|Suspended { assembly, .. }| (assembly.fingerprint, assembly.progress))
+    }
+
     /// Writes the generation of an assembly that has all `steps`, and loads it.
     pub(crate) async fn finish_assembly(
         self: &Arc<Self>,
@@ -207,7 +208,7 @@ impl Checkpoints {
         self.write(move |this| {
             this.has_unused.store(true, Ordering::Relaxed);
             this.check_running()?;
-            if assembly.progress.records != steps {
+            if assembly.progress.steps != steps {
                 return Err(assembly.invalid("it is incomplete"));
             }
             assembly.finish_tables()?;
@@ -220,5 +221,12 @@ impl Checkpoints {
             )?)
         })
         .await
+    }
+
+    /// Decodes a received generation, and removes it if that fails.
+    fn received(&self, generation: Generation) -> Result<(CheckpointData, SnapshotMeta), CheckpointError> {
+        let loaded = self.storage.load(&generation).inspect_err(|_| self.remove(&generation))?;
+        let (meta, storage) = (meta(&generation, loaded.membership.clone()), self.storage.clone());
+        Ok((CheckpointData { storage, generation: Some(generation), loaded: Some(Box::new(loaded)) }, meta))
     }
 }

@@ -48,25 +48,14 @@ struct Job {
 }
 
 impl Checkpoints {
-    /// Permits incremental checkpoints, once every member's binary can read them.
-    pub(crate) fn allow_increments(&self) {
-        self.allows_increments.store(self.storage.options.incremental, Ordering::Relaxed);
-    }
-
-    /// True if the next checkpoint is incremental. A state that was loaded from one may have stored values already.
-    pub(crate) fn is_incremental(&self) -> bool {
-        self.allows_increments.load(Ordering::Relaxed) || self.base.lock().is_some()
-    }
-
     /// Returns the tables of the checkpoint that the state continues.
     pub(crate) fn tables(&self) -> Option<Arc<TableSets>> {
         self.base.lock().clone()
     }
 
-    /// True if a checkpoint is due although the log has not grown: to convert a full one, or to replace damaged ones.
+    /// True if a checkpoint is due although the log has not grown: to replace damaged ones.
     pub(crate) fn is_owed(&self) -> bool {
-        let converts = self.is_incremental() && self.tables().is_none() && self.newest().is_some();
-        converts || self.owed.load(Ordering::Relaxed) > 0
+        self.owed.load(Ordering::Relaxed) > 0
     }
 
     /// True if the state's checkpoint has this table.
@@ -109,11 +98,12 @@ impl Checkpoints {
         self.stale.load(Ordering::Relaxed)
     }
 
-    pub(super) async fn build_increment(
+    /// Writes a checkpoint of the current state.
+    pub(crate) async fn build_merging(
         self: &Arc<Self>,
         merging: Merging,
-        one: OwnedMutexGuard<()>,
     ) -> Result<Generation, CheckpointError> {
+        let one = self.writing.clone().lock_owned().await;
         let this = self.clone();
         // A checkpoint that fails leaves tables behind.
         self.has_unused.store(true, Ordering::Relaxed);
@@ -137,7 +127,6 @@ impl Checkpoints {
     }
 
     fn begin(&self, merging: Merging, _one: OwnedMutexGuard<()>) -> Result<Job, CheckpointError> {
-        self.remove_partial();
         let (mut frozen, membership) = {
             let mut core = self.state.core.write();
             (core.freeze_increment(), self.state.membership.lock().clone())
@@ -183,7 +172,7 @@ impl Checkpoints {
         if self.partial().is_some() {
             return Ok(());
         }
-        self.write_on(&self.worker, writing, Self::remove_unused_tables).await
+        self.write_locked(writing, Self::remove_unused_tables).await
     }
 
     pub(super) fn remove_unused_tables(&self) -> Result<(), CheckpointError> {

@@ -21,7 +21,7 @@ impl Checkpoints {
         if self.partial().is_some_and(|(fingerprint, _)| Some(fingerprint.index()) > applied) {
             return Ok(false);
         }
-        self.write_on(&self.worker, writing, |this| {
+        self.write_locked(writing, |this| {
             if this.suspended.lock().take().is_some() {
                 this.has_unused.store(true, Ordering::Relaxed);
             }

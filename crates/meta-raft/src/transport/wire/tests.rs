@@ -105,7 +105,6 @@ fn a_commit_position_from_a_later_term_than_the_sender_is_ignored() {
     assert_eq!(received(log_id(7, 5)), Some(log_id(7, 5)));
     assert_eq!(received(log_id(9, 5)), None);
 
-    // A replica of an earlier release can still send one.
     let Request::Append(head) = decode_body(&golden("append-later-commit")).unwrap() else { panic!() };
     assert_eq!(head.join(Bytes::from_static(&[1, 0])).unwrap().leader_commit, None);
 }

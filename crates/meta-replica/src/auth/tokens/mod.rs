@@ -11,9 +11,6 @@ use tonic::Status;
 pub(crate) use self::jwt::{Jwt, JwtError};
 pub(crate) use self::simple::Simple;
 
-/// The feature level from which every member can read a simple token with an issue time.
-const ISSUE_TIME_LEVEL: u32 = 5;
-
 /// The kind of token that a replica issues and accepts.
 pub(crate) enum Tokens {
     Simple(Simple),
@@ -25,25 +22,19 @@ pub(crate) struct Grant {
     user: Identity,
     key: [u8; 32],
     auth_revision: u64,
-    has_issue_time: bool,
 }
 
 impl Grant {
     pub(crate) fn new(core: &Core, user: Identity) -> Self {
         let auth = core.auth();
-        Self {
-            user,
-            key: *auth.token_key(),
-            auth_revision: auth.revision(),
-            has_issue_time: has_issue_time(core),
-        }
+        Self { user, key: *auth.token_key(), auth_revision: auth.revision() }
     }
 }
 
 impl Tokens {
     pub(crate) fn issue(&self, grant: &Grant) -> Result<String, Status> {
         match self {
-            Self::Simple(_) => Ok(simple::sign(&grant.key, &grant.user, grant.has_issue_time.then(now_ms))),
+            Self::Simple(_) => Ok(simple::sign(&grant.key, &grant.user, now_ms())),
             Self::Jwt(jwt) => jwt.sign(&grant.user.user, grant.auth_revision, now_ms()),
         }
     }
@@ -52,7 +43,7 @@ impl Tokens {
     pub(crate) fn verify(&self, core: &Core, token: &str, ignore_expiry: bool) -> Option<Identity> {
         let auth = core.auth();
         let (user, is_live) = match self {
-            Self::Simple(simple) => simple.verify(auth.token_key(), token, has_issue_time(core), now_ms())?,
+            Self::Simple(simple) => simple.verify(auth.token_key(), token, now_ms())?,
             Self::Jwt(jwt) => {
                 let (claims, is_live) = jwt.verify(token, now_ms())?;
                 // A token from before the user's current password is invalid.
@@ -62,8 +53,4 @@ impl Tokens {
         };
         (is_live || ignore_expiry).then_some(user)
     }
-}
-
-fn has_issue_time(core: &Core) -> bool {
-    core.cluster().is_some_and(|cluster| cluster.feature_level >= ISSUE_TIME_LEVEL)
 }

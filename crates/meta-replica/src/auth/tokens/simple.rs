@@ -3,9 +3,6 @@
 //! A token is `HEX(user).since.issued.signature`, signed with the cluster's key, where `since` is the version of the
 //! user's password. Every replica accepts it for one TTL after it was issued. As in etcd, each use extends that on the
 //! replica that served the request.
-//!
-//! Below feature level 5 a member may not know the field `issued`. Tokens then omit it and do not expire. Once the
-//! level rises, such a token stays valid only on the replicas where it is in use.
 
 use std::time::Duration;
 
@@ -28,13 +25,7 @@ impl Simple {
     }
 
     /// Returns the user of a correctly signed token, and whether the token is still live.
-    pub(super) fn verify(
-        &self,
-        key: &[u8; 32],
-        token: &str,
-        needs_issue_time: bool,
-        now: u64,
-    ) -> Option<(Identity, bool)> {
+    pub(super) fn verify(&self, key: &[u8; 32], token: &str, now: u64) -> Option<(Identity, bool)> {
         let (payload, signature) = token.rsplit_once('.')?;
         let signature = blake3::Hash::from_hex(signature).ok()?;
         // Hashes are compared in constant time.
@@ -44,10 +35,8 @@ impl Simple {
         let mut fields = payload.split('.');
         let user = String::from_utf8(hex::decode(fields.next()?).ok()?).ok()?;
         let user = Identity { user, since: fields.next()?.parse().ok()? };
-        let is_fresh = match fields.next() {
-            Some(issued) => now < issued.parse::<u64>().ok()?.saturating_add(self.ttl_ms),
-            None => !needs_issue_time,
-        };
+        let issued: u64 = fields.next()?.parse().ok()?;
+        let is_fresh = now < issued.saturating_add(self.ttl_ms);
         Some((user, self.ttl_ms == 0 || self.refresh(signature.into(), is_fresh, now)))
     }
 
@@ -62,9 +51,8 @@ impl Simple {
     }
 }
 
-pub(super) fn sign(key: &[u8; 32], user: &Identity, issued: Option<u64>) -> String {
-    let issued = issued.map(|issued| format!(".{issued}")).unwrap_or_default();
-    let payload = format!("{}.{}{issued}", hex::encode(&user.user), user.since);
+pub(super) fn sign(key: &[u8; 32], user: &Identity, issued: u64) -> String {
+    let payload = format!("{}.{}.{issued}", hex::encode(&user.user), user.since);
     let signature = blake3::keyed_hash(key, payload.as_bytes());
     format!("{payload}.{signature}")
 }
@@ -83,14 +71,14 @@ mod tests {
         Simple::new(Duration::from_millis(100))
     }
 
-    fn is_live(replica: &Simple, token: &str, needs_issue_time: bool, now: u64) -> bool {
-        replica.verify(&KEY, token, needs_issue_time, now).unwrap().1
+    fn is_live(replica: &Simple, token: &str, now: u64) -> bool {
+        replica.verify(&KEY, token, now).unwrap().1
     }
 
     #[test]
     fn a_modified_token_or_another_key_is_rejected() {
-        let token = sign(&KEY, &user(), Some(1_000));
-        let verify = |key, token: &str| replica().verify(key, token, true, 1_000);
+        let token = sign(&KEY, &user(), 1_000);
+        let verify = |key, token: &str| replica().verify(key, token, 1_000);
         assert_eq!(verify(&KEY, &token), Some((user(), true)));
         assert_eq!(verify(&[8; 32], &token), None);
         for at in 0..token.len() {
@@ -105,23 +93,11 @@ mod tests {
 
     #[test]
     fn use_extends_a_token_on_that_replica_only() {
-        let (token, busy) = (sign(&KEY, &user(), Some(1_000)), replica());
-        assert!((1_099..2_000).step_by(99).all(|now| is_live(&busy, &token, true, now)));
-        assert!(!is_live(&replica(), &token, true, 1_100));
-        assert!(!is_live(&busy, &token, true, 2_100));
-        assert!(!is_live(&busy, &token, true, 2_101), "a rejected use revived the token");
-        assert!(is_live(&Simple::new(Duration::ZERO), &token, true, u64::MAX));
-    }
-
-    #[test]
-    fn a_token_of_the_previous_format_survives_the_upgrade_while_it_is_in_use() {
-        let payload = "c3bc2e31.42";
-        let token = format!("{payload}.{}", blake3::keyed_hash(&KEY, payload.as_bytes()));
-        assert_eq!(sign(&KEY, &user(), None), token);
-        let busy = replica();
-        assert!(is_live(&busy, &token, false, 1_000_000));
-        assert!(is_live(&busy, &token, true, 1_000_099));
-        assert!(!is_live(&busy, &token, true, 1_000_199));
-        assert!(!is_live(&replica(), &token, true, 0));
+        let (token, busy) = (sign(&KEY, &user(), 1_000), replica());
+        assert!((1_099..2_000).step_by(99).all(|now| is_live(&busy, &token, now)));
+        assert!(!is_live(&replica(), &token, 1_100));
+        assert!(!is_live(&busy, &token, 2_100));
+        assert!(!is_live(&busy, &token, 2_101), "a rejected use revived the token");
+        assert!(is_live(&Simple::new(Duration::ZERO), &token, u64::MAX));
     }
 }

@@ -18,11 +18,6 @@ use crate::ETCD_VERSION;
 use crate::config::SnapshotFormat;
 use crate::context::Context;
 
-/// The user agent of the `metactl` that predates [`FORMAT_HEADER`], without the patch version, which depends on its build.
-const OLD_METACTL_AGENT: &str = "tonic/0.14.";
-/// Headers that this `metactl` never sends with the call, but etcd's Rust clients may.
-const NOT_FROM_OLD_METACTL: [&str; 2] = ["authorization", "hasleader"];
-
 /// The size of the SHA-256 that ends a file.
 const CHECKSUM_BYTES: u64 = 32;
 
@@ -55,16 +50,11 @@ pub(crate) fn stream(
 }
 
 fn format(request: &MetadataMap, default: SnapshotFormat) -> Result<SnapshotFormat, Status> {
-    if let Some(asked) = request.get(FORMAT_HEADER) {
-        return asked.to_str().ok().and_then(SnapshotFormat::from_text).ok_or_else(|| {
-            let wanted = SnapshotFormat::WANTS;
-            Status::invalid_argument(format!("metastore: {FORMAT_HEADER} must be {wanted}, not {asked:?}"))
-        });
-    }
-    let agent = request.get("user-agent").and_then(|agent| agent.to_str().ok()).unwrap_or_default();
-    let is_old_metactl = agent.starts_with(OLD_METACTL_AGENT)
-        && !NOT_FROM_OLD_METACTL.iter().any(|header| request.contains_key(*header));
-    Ok(if is_old_metactl { SnapshotFormat::Native } else { default })
+    let Some(asked) = request.get(FORMAT_HEADER) else { return Ok(default) };
+    asked.to_str().ok().and_then(SnapshotFormat::from_text).ok_or_else(|| {
+        let wanted = SnapshotFormat::WANTS;
+        Status::invalid_argument(format!("metastore: {FORMAT_HEADER} must be {wanted}, not {asked:?}"))
+    })
 }
 
 /// The error of a replica whose memory is corrupt.

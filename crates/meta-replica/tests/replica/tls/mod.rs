@@ -75,7 +75,12 @@ async fn serves_http(addr: SocketAddr, connector: Option<&Connector>) -> bool {
 /// Returns the connection if the replica accepts it.
 async fn hello(replica: &Replica, connector: Option<&Connector>, purpose: u32, from: u64) -> Option<Stream> {
     let RaftStatus { cluster_id, member_id, .. } = replica.status().borrow().clone();
-    let (magic, protocol_version, cluster_name) = (0x4d53_5052, 1, b"metastore");
+    let protocol_version = match purpose {
+        CHECKPOINT | FETCH_CHECKPOINT => 3,
+        DISCOVERY => 4,
+        _ => 1,
+    };
+    let (magic, cluster_name) = (0x4d53_5052, b"metastore");
     let mut head = [magic, protocol_version, purpose].map(u32::to_le_bytes).concat();
     head.extend([cluster_id, cluster_name.len() as u64].map(u64::to_le_bytes).concat());
     head.extend(cluster_name);
