@@ -86,13 +86,6 @@ pub struct Usage {
     pub quota: u64,
 }
 
-impl Usage {
-    /// Creates a report of `used` bytes out of `quota`.
-    pub fn new(used: u64, quota: u64) -> Self {
-        Self { used, quota }
-    }
-}
-
 /// The parameters of a watch.
 #[derive(Debug, Clone, Default)]
 pub struct WatchRequest {

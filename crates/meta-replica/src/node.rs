@@ -65,17 +65,14 @@ impl Replica {
     /// Binds the ports, forms or joins the cluster, and starts serving. Returns once this replica is a member; until
     /// then the client port responds with "unavailable". Beginning `shutdown` aborts the wait. Once this has returned,
     /// stop the replica with [`Replica::shutdown`].
-    pub async fn start(options: ReplicaOptions, shutdown: &Shutdown) -> Result<Self, StartError> {
-        Box::pin(Self::bind_and_start(options, None, shutdown)).await
-    }
-
-    /// Like [`Replica::start`], and also serves the routes of `extension` on the client port.
-    pub async fn start_extended(
+    ///
+    /// The client port also serves the routes of `extension`.
+    pub async fn start(
         options: ReplicaOptions,
-        extension: Arc<dyn HttpExtension>,
+        extension: Option<Arc<dyn HttpExtension>>,
         shutdown: &Shutdown,
     ) -> Result<Self, StartError> {
-        Box::pin(Self::bind_and_start(options, Some(extension), shutdown)).await
+        Box::pin(Self::bind_and_start(options, extension, shutdown)).await
     }
 
     async fn bind_and_start(

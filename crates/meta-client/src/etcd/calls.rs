@@ -165,7 +165,8 @@ impl Kv for EtcdKv {
         let reply = self.unary(Repeat::Always, pb::StatusRequest {}, send).await?;
         // etcd has no feature level. Its size includes old versions, so deleting keys does not reduce it.
         let is_reported = reply.feature_level > 0 && reply.db_size_quota > 0;
-        let value = Usage::new(reply.db_size_in_use.unsigned_abs(), reply.db_size_quota.unsigned_abs());
+        let value =
+            Usage { used: reply.db_size_in_use.unsigned_abs(), quota: reply.db_size_quota.unsigned_abs() };
         Ok(is_reported.then(|| Revisioned { revision: revision(reply.header), value }))
     }
 

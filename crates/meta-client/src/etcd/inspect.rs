@@ -137,7 +137,10 @@ fn member_status(response: Response<pb::StatusResponse>) -> MemberStatus {
         feature_level: status.feature_level.into(),
         leader: Some(status.leader).filter(|leader| *leader != 0),
         applied: status.raft_applied_index,
-        usage: Usage::new(status.db_size_in_use.unsigned_abs(), status.db_size_quota.unsigned_abs()),
+        usage: Usage {
+            used: status.db_size_in_use.unsigned_abs(),
+            quota: status.db_size_quota.unsigned_abs(),
+        },
         errors: status.errors,
         // etcd has no program version of its own.
         version: if status.program_version.is_empty() { status.version } else { status.program_version },

@@ -172,7 +172,6 @@ fn later_writes_do_not_change_a_frozen_state() {
         found.extend(step);
     }
     assert_eq!(found, expected);
-    drop(frozen);
 }
 
 #[test]

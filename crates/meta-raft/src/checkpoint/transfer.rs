@@ -23,7 +23,7 @@
 //! same checkpoint even if a newer one exists, and the leader keeps the log after it: see
 //! `maintenance::checkpoints`.
 //!
-//! After [`PeerError::CannotStore`], the leader backs off, and then offers its newest checkpoint.
+//! After `PeerError::CannotStore`, the leader backs off, and then offers its newest checkpoint.
 //!
 //! A leader sends its vote with the checkpoint, and openraft decides whether to install it. A replica without a
 //! usable state fetches one before openraft starts.

@@ -261,7 +261,10 @@ mod tests {
         };
         let writes = async {
             for _ in 0..3 {
-                proposer.propose(&put(), TIMEOUT).await.expect("only the failed batch wakes the forwarder");
+                proposer
+                    .propose(None, &put(), TIMEOUT)
+                    .await
+                    .expect("only the failed batch wakes the forwarder");
             }
         };
         tokio::select! {
@@ -285,7 +288,7 @@ mod tests {
         };
         let caller = async |number: u64| {
             for _ in 0..ROUNDS {
-                proposer.propose(&put(), TIMEOUT).await.unwrap();
+                proposer.propose(None, &put(), TIMEOUT).await.unwrap();
                 tokio::time::sleep(Duration::from_millis(number % 3)).await;
             }
         };
@@ -310,11 +313,11 @@ mod tests {
             BatchOutcome::Applied
         };
         let writes = async {
-            proposer.propose(&put(), TIMEOUT).await.unwrap();
+            proposer.propose(None, &put(), TIMEOUT).await.unwrap();
             let began = Instant::now();
             let write = async |after| {
                 tokio::time::sleep(Duration::from_millis(after)).await;
-                proposer.propose(&put(), TIMEOUT).await.unwrap();
+                proposer.propose(None, &put(), TIMEOUT).await.unwrap();
             };
             tokio::join!(write(0), write(20));
             began.elapsed()

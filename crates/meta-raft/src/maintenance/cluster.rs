@@ -90,21 +90,21 @@ impl ClusterMaintenance {
         }
     }
 
-    /// Records the cluster's metadata in the state, or raises the feature level above `known`. While `early` is set, it
-    /// does nothing unless all members respond.
+    /// Records the cluster's metadata in the state, or raises the feature level above `known`. All members must respond,
+    /// except in a new cluster once `early` is no longer set.
     async fn record_metadata(&self, status: &RaftStatus, known: u32, early: bool) {
         let feature_level = match self.common_level(status, known == 0).await {
             Some(level) => level,
-            None if early => return,
-            // A member that is down must return with a binary of at least this level.
-            None => known.max(MIN_FEATURE_LEVEL),
+            None if early || known > 0 => return,
+            // A new cluster does not wait indefinitely for a member that is down.
+            None => MIN_FEATURE_LEVEL,
         };
         if feature_level <= known {
             return;
         }
         let name = self.cluster_name.clone().into();
         let command = Command::SetCluster { cluster_id: status.cluster_id, name, feature_level };
-        match self.proposer.propose(&command, ATTEMPT_TIMEOUT).await {
+        match self.proposer.propose(None, &command, ATTEMPT_TIMEOUT).await {
             Ok(_) if known > 0 => {
                 tracing::info!(from = known, to = feature_level, "raised the cluster's feature level")
             }

@@ -182,7 +182,7 @@ impl IntegrityMonitor {
             "state hashes differ and no majority agrees; raising the CORRUPT alarm to reject all requests"
         );
         if let Err(error) =
-            self.proposer.propose(&Command::SetAlarm { alarm, raised: true }, ALARM_TIMEOUT).await
+            self.proposer.propose(None, &Command::SetAlarm { alarm, raised: true }, ALARM_TIMEOUT).await
         {
             tracing::error!(%error, "failed to raise the CORRUPT alarm; retrying at the next comparison");
         }

@@ -30,7 +30,7 @@ struct NextCaller(Mutex<&'static str>);
 impl Handshake for NextCaller {
     fn run(&self, incoming: Incoming, _: Vec<String>) -> BoxFuture<'_, io::Result<Secured>> {
         let certificate = Arc::new(Named(*self.0.lock()));
-        Box::pin(std::future::ready(Ok(Secured::new(incoming.stream, Some(certificate)))))
+        Box::pin(std::future::ready(Ok(Secured { stream: incoming.stream, certificate: Some(certificate) })))
     }
 }
 
@@ -168,7 +168,7 @@ async fn only_an_initial_member_proposes_a_formation() {
 #[tokio::test(start_paused = true)]
 async fn an_oversized_discovery_request_is_rejected_before_its_body_arrives() {
     let rig = Rig::start().await;
-    let mut stream = rig.discovery(PROTOCOL).await;
+    let mut stream = rig.discovery().await;
     // The paused clock stands still while a blocking task runs, so the handshake deadline cannot close the connection.
     let (done, waiting) = std::sync::mpsc::channel::<()>();
     let time_limit = tokio::task::spawn_blocking(move || waiting.recv_timeout(SOON));

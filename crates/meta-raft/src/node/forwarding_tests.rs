@@ -109,6 +109,6 @@ async fn what_no_replica_could_apply_is_not_appended() {
     assert!(matches!(reply, Reply::Forward(Forwarded::Applied)), "{reply:?}");
     let reply = as_member(99).call(Request::Forward, vec![good], SOON).await.unwrap();
     assert!(matches!(reply, Reply::Forward(Forwarded::NotAppended(_))), "from nobody's member: {reply:?}");
-    handle.propose(&put(0).0, SOON).await.expect("it still serves");
+    handle.propose(Some(fair_queue::Flow::of(())), &put(0).0, SOON).await.expect("it still serves");
     handle.shutdown().await;
 }

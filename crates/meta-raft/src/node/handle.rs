@@ -101,23 +101,16 @@ impl RaftHandle {
     /// across leader changes, for at most `timeout`. The command must have passed [`Core::validate_within`].
     ///
     /// Nothing is sent until the future is polled. Dropping the future does not cancel a command that was already sent.
+    ///
+    /// Flows share the capacity fairly. A command without a flow is the replica's own: it goes first, and is never rejected
+    /// as overload.
     pub fn propose<'a>(
-        &'a self,
-        command: &Command,
-        timeout: Duration,
-    ) -> impl Future<Output = Result<Outcome, ProposeError>> + Send + use<'a> {
-        self.inner.proposer.propose_in(Some(Flow::of(())), command, timeout)
-    }
-
-    /// Like [`Self::propose`], but shares the capacity fairly between flows. A command without a flow is the replica's own:
-    /// it goes first, and is never rejected as overload.
-    pub fn propose_in<'a>(
         &'a self,
         flow: Option<Flow>,
         command: &Command,
         timeout: Duration,
     ) -> impl Future<Output = Result<Outcome, ProposeError>> + Send + use<'a> {
-        self.inner.proposer.propose_in(flow, command, timeout)
+        self.inner.proposer.propose(flow, command, timeout)
     }
 
     /// Waits until this replica's state includes everything that was committed when this was called.

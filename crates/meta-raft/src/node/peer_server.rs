@@ -118,7 +118,7 @@ impl PeerServer {
         }
         let Secured { stream, certificate } = match handshake {
             Some(handshake) => handshake.run(incoming, self.discovery.peer_addresses()).await?,
-            None => Secured::new(incoming.stream, None),
+            None => Secured { stream: incoming.stream, certificate: None },
         };
         let certificate = certificate.as_deref();
         let mut stream = buffered(stream);

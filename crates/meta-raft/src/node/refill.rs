@@ -94,7 +94,7 @@ impl Refill {
 
     /// The first proof.
     async fn apply_own_command(&self) {
-        while self.proposer.propose(&Command::LeaseTick, PROPOSE_TIMEOUT).await.is_err() {
+        while self.proposer.propose(None, &Command::LeaseTick, PROPOSE_TIMEOUT).await.is_err() {
             tokio::time::sleep(ATTEMPT).await;
         }
     }

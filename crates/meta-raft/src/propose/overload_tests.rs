@@ -66,7 +66,7 @@ impl Cluster {
             let (proposer, command) = (self.proposers[number as usize % REPLICAS].clone(), command.clone());
             calls.spawn(async move {
                 let sent = Instant::now();
-                let proposed = proposer.propose_in(load.flow, &command, load.stated_timeout);
+                let proposed = proposer.propose(load.flow, &command, load.stated_timeout);
                 (timeout(load.timeout, proposed).await.unwrap_or(Err(ProposeError::Unknown)), sent.elapsed())
             });
         }

@@ -57,18 +57,9 @@ impl Proposer {
         }
     }
 
-    /// Proposes one of the replica's own commands, which goes first and is never rejected as overload.
+    /// Proposes a command, and waits until this replica applies it. The timeout starts now, but nothing is sent until the
+    /// future is polled. A command without a flow is the replica's own: it goes first, and is never rejected as overload.
     pub(crate) fn propose<'a>(
-        &'a self,
-        command: &Command,
-        timeout: Duration,
-    ) -> impl Future<Output = Result<Outcome, ProposeError>> + Send + use<'a> {
-        self.propose_in(None, command, timeout)
-    }
-
-    /// Proposes a command in a client's flow, and waits until this replica applies it. The timeout starts now, but nothing
-    /// is sent until the future is polled.
-    pub(crate) fn propose_in<'a>(
         &'a self,
         flow: Option<Flow>,
         command: &Command,

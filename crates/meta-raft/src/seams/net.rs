@@ -130,13 +130,6 @@ pub struct Secured {
     pub certificate: Option<Arc<dyn MemberCertificate>>,
 }
 
-impl Secured {
-    /// Pairs a stream with the certificate that restricts its caller.
-    pub fn new(stream: Box<dyn Connection>, certificate: Option<Arc<dyn MemberCertificate>>) -> Self {
-        Self { stream, certificate }
-    }
-}
-
 /// Secures the connections of a peer port. It runs in each connection's task, under the handshake deadline.
 pub trait Handshake: Send + Sync + 'static {
     /// Runs the handshake. `peers` are the peer addresses in the membership and in `cluster.initial`.

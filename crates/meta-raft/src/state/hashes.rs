@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use parking_lot::Mutex;
 
 /// The state is hashed at every log index that is a multiple of this.
-pub(crate) const STRIDE: u64 = 64;
+const STRIDE: u64 = 64;
 /// Hashes retained. Replicas that are further apart are compared once they have caught up.
 const KEPT: usize = 1024;
 /// Hashes sent in one response to a peer.

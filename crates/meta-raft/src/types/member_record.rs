@@ -1,7 +1,6 @@
 //! Defines how members are encoded in log entries, checkpoints and peer messages. A format change needs a new struct.
 //!
-//! Version 1 cannot express slot claims or permanent learners. It is written whenever neither is present, so that
-//! members of feature level 1 can read everything. Slots can be created only from level 2 on.
+//! Version 1 cannot express slot claims or permanent learners. It is written whenever neither is present.
 
 use std::collections::{BTreeMap, BTreeSet};
 

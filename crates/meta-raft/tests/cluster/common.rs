@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use fair_queue::Flow;
 use futures_util::future::select_all;
 use meta_raft::{
     ApplyHook, CheckpointOptions, InitialMember, JoinOptions, NoHook, ProposeError, RaftHandle, RaftOptions,
@@ -318,6 +319,11 @@ pub fn third_replica(a: usize, b: usize) -> usize {
     3 - a - b // The indexes 0, 1 and 2 add up to 3.
 }
 
+/// Returns the flow of a test's commands. Without one, they would count as the replica's own.
+pub fn client_flow() -> Option<Flow> {
+    Some(Flow::of(()))
+}
+
 /// Builds a put command.
 pub fn put(key: impl Into<String>, value: impl Into<String>) -> Command {
     let (key, value) = (key.into().into_bytes().into(), value.into().into_bytes().into());
@@ -326,14 +332,14 @@ pub fn put(key: impl Into<String>, value: impl Into<String>) -> Command {
 
 /// Puts a key and asserts that the put succeeds.
 pub async fn write(handle: &RaftHandle, key: &str, value: &str) -> Outcome {
-    let outcome = handle.propose(&put(key, value), TIMEOUT).await.expect("the put commits");
+    let outcome = handle.propose(client_flow(), &put(key, value), TIMEOUT).await.expect("the put commits");
     assert!(outcome.result.is_ok(), "{outcome:?}");
     outcome
 }
 
 /// Puts the value "v" and returns the outcome or the error.
 pub async fn try_write(handle: &RaftHandle, key: &str, timeout: Duration) -> Result<Outcome, ProposeError> {
-    handle.propose(&put(key, "v"), timeout).await
+    handle.propose(client_flow(), &put(key, "v"), timeout).await
 }
 
 /// The index of the replica to which a helper sends its requests.

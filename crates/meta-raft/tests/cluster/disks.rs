@@ -33,7 +33,7 @@ fn spawn_writers(
                 let key = format!("c{round}w{writer}n{n}");
                 let varying_length = (n * 37 * (writer + 1)) % 5000;
                 let value = "x".repeat(varying_length);
-                match handle.propose(&put(&key, value), TIMEOUT).await {
+                match handle.propose(client_flow(), &put(&key, value), TIMEOUT).await {
                     Ok(outcome) => outcome.result.map(drop).expect("the put succeeds"),
                     Err(_) => return,
                 }
@@ -110,14 +110,15 @@ async fn a_power_cut_during_a_compaction_never_decreases_the_revision() {
                 range: KeyRange::one(format!("k{i}")),
                 prev_kv: false,
             });
-            acknowledged_revision = handle.propose(&delete, TIMEOUT).await.unwrap().revision;
+            acknowledged_revision = handle.propose(client_flow(), &delete, TIMEOUT).await.unwrap().revision;
         }
         // The power fails `round` disk operations from now, so that each round interrupts a different step.
         let power_off_at = Some(disk.operations() + round);
         disk.set_faults(MemDiskFaults { power_off_at, ..MemDiskFaults::default() });
         // Compact until the power fails. Every compaction after the first is rejected but still appends an entry, so
         // the log grows until it triggers a checkpoint.
-        while handle.propose(&Command::Compact(acknowledged_revision), TIMEOUT).await.is_ok() {}
+        while handle.propose(client_flow(), &Command::Compact(acknowledged_revision), TIMEOUT).await.is_ok() {
+        }
         cluster.nodes[0].stop().await;
         disk = disk.crash(round); // What survives the power cut, with `round` as the random seed.
         on_mem_disk(&mut cluster.nodes[0], disk.clone());

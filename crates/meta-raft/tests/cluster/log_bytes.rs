@@ -40,7 +40,8 @@ fn bytes_in(dir: &Path) -> u64 {
 async fn write_one(cluster: &Cluster, through: usize, n: usize) {
     let written = write(cluster.at(through), &format!("k{}", n % 4), &"x".repeat(VALUE_BYTES)).await;
     if n.is_multiple_of(8) {
-        let compacted = cluster.at(through).propose(&Command::Compact(written.revision), TIMEOUT).await;
+        let compacted =
+            cluster.at(through).propose(client_flow(), &Command::Compact(written.revision), TIMEOUT).await;
         assert!(compacted.is_ok_and(|outcome| outcome.result.is_ok()));
     }
 }

@@ -94,7 +94,11 @@ async fn corrupt_truncated_and_missing_files_are_repaired_without_a_restart() {
         .into_iter()
         .for_each(|(file, _)| fs::remove_file(file).unwrap());
     // Applying this entry needs the damaged value of `big3`, which starts with "0003".
-    cluster.at(broken).propose(&put_if("big3", CompareResult::Greater, "0002"), TIMEOUT).await.unwrap();
+    cluster
+        .at(broken)
+        .propose(client_flow(), &put_if("big3", CompareResult::Greater, "0002"), TIMEOUT)
+        .await
+        .unwrap();
     assert_eq!(read_local(cluster.at(broken), "compared").as_deref(), Some("v"));
     wait_for_repaired_records(cluster.at(broken), 3).await;
     wait_for_same_state(&cluster).await;
@@ -169,13 +173,17 @@ async fn a_replica_installs_a_peers_checkpoint_if_replay_needs_a_value_that_no_m
     cluster.nodes[2].start().await;
     cluster.wait_until_serving().await;
     // A `Greater` comparison needs the bytes of the value.
-    cluster.at(2).propose(&put_if("big5", CompareResult::Greater, "0"), TIMEOUT).await.unwrap();
+    cluster
+        .at(2)
+        .propose(client_flow(), &put_if("big5", CompareResult::Greater, "0"), TIMEOUT)
+        .await
+        .unwrap();
     write(cluster.at(2), "later", "v").await;
     cluster.nodes[2].stop().await;
     damage_beyond_correction(&cluster.nodes[2].path("tables"), &big_value(5));
     // The peers overwrite the value, compact and defragment, so that no intact copy remains.
     let revision = write(cluster.at(0), "big5", "new").await.revision;
-    cluster.at(0).propose(&Command::Compact(revision), TIMEOUT).await.unwrap();
+    cluster.at(0).propose(client_flow(), &Command::Compact(revision), TIMEOUT).await.unwrap();
     wait_for_same_state(&cluster).await;
     for replica in 0..2 {
         cluster.at(replica).defragment().await.unwrap();
@@ -214,14 +222,17 @@ async fn a_sole_member_with_a_corrupt_value_loses_only_that_value() {
     assert_eq!(read(handle, "big6").await, Some(big_value(6)));
     // A comparison for equality still works without the value's bytes. If it holds, the key "compared" is written.
     for (operand, holds) in [("other".to_owned(), false), (big_value(5), true)] {
-        handle.propose(&put_if("big5", CompareResult::Equal, &operand), TIMEOUT).await.unwrap();
+        handle
+            .propose(client_flow(), &put_if("big5", CompareResult::Equal, &operand), TIMEOUT)
+            .await
+            .unwrap();
         assert_eq!(read_local(handle, "compared").is_some(), holds);
     }
 
     // Overwriting the key and compacting clears the damage, as the report advises.
     assert!(handle.damage_report().description.unwrap().contains("overwrite or delete the keys"));
     let revision = write(handle, "big5", "new").await.revision;
-    handle.propose(&Command::Compact(revision), TIMEOUT).await.unwrap();
+    handle.propose(client_flow(), &Command::Compact(revision), TIMEOUT).await.unwrap();
     wait_until("the damage report is cleared", || handle.damage_report().unrepaired == 0).await;
     cluster.stop().await;
 

@@ -120,9 +120,13 @@ async fn salvage_of_damaged_tables_loses_only_the_unreadable_records() {
 async fn an_entry_that_needs_a_lost_value_stops_a_sole_member_until_a_salvage() {
     let mut cluster = sole_member_without_new_checkpoints().await;
     // Replaying either of these two entries needs the value of big5.
-    cluster.at(0).propose(&put_if("big5", CompareResult::Greater, "0"), TIMEOUT).await.unwrap();
+    cluster
+        .at(0)
+        .propose(client_flow(), &put_if("big5", CompareResult::Greater, "0"), TIMEOUT)
+        .await
+        .unwrap();
     let keep = PutRequest { key: "big5".into(), ignore_value: true, ..PutRequest::default() };
-    cluster.at(0).propose(&Command::Put(keep), TIMEOUT).await.unwrap();
+    cluster.at(0).propose(client_flow(), &Command::Put(keep), TIMEOUT).await.unwrap();
     write(cluster.at(0), "later", "v").await;
     cluster.stop().await;
     damage_beyond_correction(&cluster.nodes[0].path("tables"), &big_value(5));

@@ -140,7 +140,7 @@ async fn is_leader_replaced(replicas: usize) -> bool {
     let mut setup = BeaconCluster::start(replicas, BlockedLeader::LooksFrozen).await;
     write(setup.cluster.at(0), "k", "old").await;
     let frozen = setup.block_leaders_runtime().await;
-    let is_replaced = setup.cluster.at(1).propose(&put("k", "new"), TIMEOUT / 2).await.is_ok();
+    let is_replaced = setup.cluster.at(1).propose(client_flow(), &put("k", "new"), TIMEOUT / 2).await.is_ok();
     drop(frozen);
     if is_replaced {
         assert_eq!(read(setup.cluster.at(0), "k").await.as_deref(), Some("new"));

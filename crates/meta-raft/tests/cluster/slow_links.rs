@@ -40,7 +40,12 @@ async fn with_stopped_follower(adjust: impl Fn(&mut RaftOptions)) -> (Cluster, u
 async fn write_entry_of_kb(cluster: &Cluster, through: usize, keys: usize) -> u64 {
     let success = (0..keys).map(|key| Op::put(format!("{keys}/{key}"), "x".repeat(KB))).collect();
     let handle = cluster.at(through);
-    handle.propose(&Command::Txn(Txn { success, ..Txn::default() }), TIMEOUT).await.unwrap().result.unwrap();
+    handle
+        .propose(client_flow(), &Command::Txn(Txn { success, ..Txn::default() }), TIMEOUT)
+        .await
+        .unwrap()
+        .result
+        .unwrap();
     handle.core().read().applied().unwrap().index
 }
 

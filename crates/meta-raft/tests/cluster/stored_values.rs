@@ -96,8 +96,9 @@ async fn checkpoints_share_value_files_and_an_idle_store_frees_them() {
     let reader = cluster.at(0).core().read().lookup(&RangeRequest::get("big1")).unwrap();
     // In byte order, this range covers every large value except big0, big9 and big90 to big99.
     let delete = DeleteRangeRequest { range: KeyRange::between("big1", "big9"), prev_kv: false };
-    let revision = cluster.at(0).propose(&Command::DeleteRange(delete), TIMEOUT).await.unwrap().revision;
-    cluster.at(0).propose(&Command::Compact(revision), TIMEOUT).await.unwrap().result.unwrap();
+    let revision =
+        cluster.at(0).propose(client_flow(), &Command::DeleteRange(delete), TIMEOUT).await.unwrap().revision;
+    cluster.at(0).propose(client_flow(), &Command::Compact(revision), TIMEOUT).await.unwrap().result.unwrap();
     let newest_checkpoint_bytes = || cluster.at(0).table_usage().live;
     wait_until("a smaller checkpoint", || newest_checkpoint_bytes() < TOTAL_VALUE_BYTES as u64 * 3 / 4).await;
     assert!(
@@ -124,8 +125,8 @@ async fn puts_with_ignore_value_trigger_checkpoints_although_the_log_barely_grow
     // Each of these puts is a tiny log entry, but creates a new version of the 100 KB value.
     let keep = Command::Put(PutRequest { key: "k".into(), ignore_value: true, ..PutRequest::default() });
     for _ in 0..10 {
-        let revision = handle.propose(&keep, TIMEOUT).await.unwrap().revision;
-        handle.propose(&Command::Compact(revision), TIMEOUT).await.unwrap();
+        let revision = handle.propose(client_flow(), &keep, TIMEOUT).await.unwrap().revision;
+        handle.propose(client_flow(), &Command::Compact(revision), TIMEOUT).await.unwrap();
     }
     // The ten puts created 1 MB of versions. Only a checkpoint reduces the bytes that count as recently written.
     wait_until("a checkpoint", || handle.core().read().unsaved().recent < 300_000).await;

@@ -18,20 +18,13 @@ use tokio::sync::watch;
 /// Replicated writes, linearizable reads and membership changes, as the request handlers use them.
 pub trait Consensus: Send + Sync + 'static {
     /// Proposes a command, and returns its outcome once this replica has applied it. Starts when first polled.
+    /// A command without a flow is the replica's own, and goes first.
     fn propose<'a>(
         &'a self,
+        flow: Option<Flow>,
         command: &Command,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<Outcome, ProposeError>>;
-    /// Like [`Self::propose`], in a client's flow. A command without a flow is the replica's own, and goes first.
-    fn propose_in<'a>(
-        &'a self,
-        _flow: Option<Flow>,
-        command: &Command,
-        timeout: Duration,
-    ) -> BoxFuture<'a, Result<Outcome, ProposeError>> {
-        self.propose(command, timeout)
-    }
     /// Waits until the local state includes everything that was committed before this call.
     fn read_index(&self, timeout: Duration) -> BoxFuture<'_, Result<(), ReadError>>;
     /// Adds, promotes, updates or removes a member, and waits for the change to commit.
@@ -55,59 +48,33 @@ pub trait Consensus: Send + Sync + 'static {
     /// Returns the latency histogram of the log's syncs.
     fn flush_report(&self) -> FlushReport;
     /// Returns for how long the current write or sync of the log has run; zero if there is none.
-    fn sync_pending_for(&self) -> Duration {
-        Duration::ZERO
-    }
+    fn sync_pending_for(&self) -> Duration;
     /// Returns the latency histogram of the commits to checkpoint storage.
-    fn commit_report(&self) -> LatencyReport {
-        LatencyReport::default()
-    }
+    fn commit_report(&self) -> LatencyReport;
     /// Returns the traffic with each other member.
-    fn peer_reports(&self) -> Vec<PeerReport> {
-        Vec::new()
-    }
+    fn peer_reports(&self) -> Vec<PeerReport>;
     /// Returns the size of the checkpoint's tables and of the value cache.
-    fn table_usage(&self) -> TableUsage {
-        TableUsage::default()
-    }
+    fn table_usage(&self) -> TableUsage;
     /// Removes the bytes of compacted versions from this replica's disk.
-    fn defragment(&self) -> BoxFuture<'_, Result<(), DefragmentError>> {
-        Box::pin(async { Ok(()) })
-    }
+    fn defragment(&self) -> BoxFuture<'_, Result<(), DefragmentError>>;
     /// Estimates the data that [`Consensus::defragment`] would remove.
-    fn reclaimable_bytes(&self) -> u64 {
-        0
-    }
+    fn reclaimable_bytes(&self) -> u64;
     /// Returns why this replica cannot store the checkpoint that it needs to catch up.
-    fn catch_up_error(&self) -> Option<String> {
-        None
-    }
+    fn catch_up_error(&self) -> Option<String>;
     /// Returns the damage to the checkpoint's tables.
-    fn damage_report(&self) -> DamageReport {
-        DamageReport::default()
-    }
+    fn damage_report(&self) -> DamageReport;
     /// Compares a clock with the cluster's, through the leader.
-    fn compare_clocks(&self, _query: Query) -> BoxFuture<'_, Result<Verdict, ReadError>> {
-        Box::pin(async { Err(ReadError::Timeout) })
-    }
+    fn compare_clocks(&self, query: Query) -> BoxFuture<'_, Result<Verdict, ReadError>>;
 }
 
 impl Consensus for RaftHandle {
     fn propose<'a>(
         &'a self,
-        command: &Command,
-        timeout: Duration,
-    ) -> BoxFuture<'a, Result<Outcome, ProposeError>> {
-        Box::pin(Self::propose(self, command, timeout))
-    }
-
-    fn propose_in<'a>(
-        &'a self,
         flow: Option<Flow>,
         command: &Command,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<Outcome, ProposeError>> {
-        Box::pin(Self::propose_in(self, flow, command, timeout))
+        Box::pin(Self::propose(self, flow, command, timeout))
     }
 
     fn read_index(&self, timeout: Duration) -> BoxFuture<'_, Result<(), ReadError>> {

@@ -210,7 +210,7 @@ impl Context {
         }
         let (level, growth) = (command.feature_level(), growth(command));
         let (caller, flow) = client.unzip();
-        let proposed = self.consensus.propose_in(flow, command, deadline.timeout);
+        let proposed = self.consensus.propose(flow, command, deadline.timeout);
         let values = self.check_values(command, deadline);
         Box::pin(async move {
             if let Some(values) = values {

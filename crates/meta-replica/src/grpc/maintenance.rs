@@ -62,7 +62,7 @@ impl MaintenanceService {
             // Bypasses `Context::propose`, where a CORRUPT alarm would reject the command that clears it.
             let command = Command::SetAlarm { alarm, raised };
             context.require_feature_level(command.feature_level(), deadline).await?;
-            let changed = context.consensus.propose_in(None, &command, deadline.timeout).await;
+            let changed = context.consensus.propose(None, &command, deadline.timeout).await;
             changed.map_err(|error| deadline.propose_error(&error))?;
         }
         let alarms = (raised || known || disarmed).then(|| to_wire(alarm)).into_iter().collect();

@@ -9,7 +9,7 @@ use process_kit::browser::Verdict;
 
 use super::local_store::LocalStore;
 
-/// Further HTTP routes of the client port, for [`crate::Replica::start_extended`].
+/// Further HTTP routes of the client port, for [`crate::Replica::start`].
 ///
 /// The port's TLS settings, connection limit and browser guard apply to them, and each request carries its
 /// [`process_kit::serve::Peer`]. Nothing else does: the extension must authenticate its callers, also in a secured

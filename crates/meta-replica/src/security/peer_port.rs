@@ -60,7 +60,7 @@ impl PeerHandshake {
     async fn secure(&self, incoming: Incoming, peers: &[String]) -> Option<Secured> {
         let Incoming { stream, remote, address_index, .. } = incoming;
         if self.is_plain.get(address_index) == Some(&true) {
-            return Some(Secured::new(stream, None));
+            return Some(Secured { stream, certificate: None });
         }
         let Accepted { stream, identity, is_revoked, .. } =
             self.acceptor.accept(buffered(stream), remote).await?;
@@ -68,11 +68,13 @@ impl PeerHandshake {
             let verified = source_address::verify(identity, remote?.ip(), peers).await;
             verified.inspect_err(|reason| log_rejection(LISTENER, remote, reason)).ok()?;
         }
-        let Some(trusted) = &self.trusted else { return Some(Secured::new(Box::new(stream), None)) };
+        let Some(trusted) = &self.trusted else {
+            return Some(Secured { stream: Box::new(stream), certificate: None });
+        };
         let identity = identity?;
         let (is_trusted, replaced) = (trusted.contains(&identity.common_name), self.replaced.clone());
         let certificate = Certificate { identity, remote, is_trusted, is_revoked, replaced };
-        Some(Secured::new(Box::new(stream), Some(Arc::new(certificate))))
+        Some(Secured { stream: Box::new(stream), certificate: Some(Arc::new(certificate)) })
     }
 }
 

@@ -77,7 +77,7 @@ async fn compact(context: &Context, revision: Revision, rule: &'static str) {
     if revision <= context.core.read().compact_revision() || revision <= 1 {
         return;
     }
-    match context.consensus.propose_in(None, &Command::Compact(revision), PROPOSE_TIMEOUT).await {
+    match context.consensus.propose(None, &Command::Compact(revision), PROPOSE_TIMEOUT).await {
         Ok(outcome) if outcome.result.is_ok() => {
             context.metrics.compactions.inc();
             tracing::info!(revision, rule, "compacted the history");

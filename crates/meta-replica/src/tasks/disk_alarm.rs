@@ -91,7 +91,7 @@ fn change(DiskSpace { free, needed }: DiskSpace, raised: bool, sufficient_for: D
 async fn set(context: &Context, alarm: Alarm, raised: bool, space: DiskSpace) {
     let command = Command::SetAlarm { alarm, raised };
     let DiskSpace { free, needed } = space;
-    match context.consensus.propose_in(None, &command, PROPOSE_TIMEOUT).await {
+    match context.consensus.propose(None, &command, PROPOSE_TIMEOUT).await {
         Ok(_) if raised => {
             tracing::warn!(free, needed, "disk space is low; raised the NOSPACE alarm and rejecting puts");
         }
@@ -106,7 +106,7 @@ async fn clear_orphans(context: &Context) {
     for alarm in orphans {
         match context
             .consensus
-            .propose_in(None, &Command::SetAlarm { alarm, raised: false }, PROPOSE_TIMEOUT)
+            .propose(None, &Command::SetAlarm { alarm, raised: false }, PROPOSE_TIMEOUT)
             .await
         {
             Ok(_) => tracing::info!(member = alarm.member, "cleared the NOSPACE alarm of a removed member"),

@@ -66,7 +66,7 @@ async fn expire_some(context: &Context) -> bool {
 }
 
 async fn propose(context: &Context, command: Command) -> bool {
-    match context.consensus.propose_in(None, &command, PROPOSE_TIMEOUT).await {
+    match context.consensus.propose(None, &command, PROPOSE_TIMEOUT).await {
         Ok(outcome) => outcome.result.is_ok(),
         Err(error) => {
             tracing::debug!(%error, "failed to propose a lease tick or expiry; retrying");

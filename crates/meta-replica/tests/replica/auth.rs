@@ -306,7 +306,7 @@ async fn a_replica_that_missed_auth_enable_serves_no_snapshot_while_it_catches_u
     }
     // It restarts alone, and gets a snapshot request without a token while a second replica restores the quorum.
     let shutdown = process_kit::Shutdown::new();
-    let replica = meta_replica::Replica::start(three.options[stale].clone(), &shutdown).await.unwrap();
+    let replica = meta_replica::Replica::start(three.options[stale].clone(), None, &shutdown).await.unwrap();
     let mut maintenance = MaintenanceClient::new(channel(replica.client_addr()).await);
     let quorum = [other];
     let (snapshot, ()) = tokio::join!(maintenance.snapshot(pb::SnapshotRequest {}), three.reopen(&quorum));

@@ -28,7 +28,9 @@ async fn a_port_in_use_gives_a_one_line_error_with_the_address_and_the_config_ke
         } else {
             second.listen_peer = taken;
         }
-        let Err(error) = Replica::start(second, &Shutdown::new()).await else { panic!("started on {taken}") };
+        let Err(error) = Replica::start(second, None, &Shutdown::new()).await else {
+            panic!("started on {taken}")
+        };
         assert!(matches!(error, StartError::Bind(_)));
         let line = error.to_string();
         assert!(line.contains(key) && line.contains(&taken.to_string()), "{line}");
@@ -50,7 +52,7 @@ async fn a_replica_that_waits_for_its_cluster_reports_it_and_can_be_stopped() {
     let shutdown = Shutdown::new();
     let starting = tokio::spawn({
         let shutdown = shutdown.clone();
-        async move { Replica::start(waiting, &shutdown).await }
+        async move { Replica::start(waiting, None, &shutdown).await }
     });
     let listening = async {
         while tokio::net::TcpStream::connect(port).await.is_err() {

@@ -53,7 +53,8 @@ async fn the_quota_is_enforced_from_the_first_request_after_a_restart() {
 
     let mut options: ReplicaOptions = options(&dir);
     options.quota = ByteSize(QUOTA);
-    let replica = within("the replica to start", Replica::start(options, &Shutdown::new())).await.unwrap();
+    let replica =
+        within("the replica to start", Replica::start(options, None, &Shutdown::new())).await.unwrap();
     let channel = channel(replica.client_addr()).await;
     let (mut puts, mut txns) = (KvClient::new(channel.clone()), KvClient::new(channel.clone()));
     let mut leases = LeaseClient::new(channel);

@@ -67,7 +67,8 @@ async fn a_restarted_replica_serves_its_acknowledged_writes_or_is_unavailable() 
     for written in 0..5 {
         let mut kv = KvClient::new(endpoint.connect_lazy());
         let options = replica_options.clone();
-        let starting = tokio::spawn(async move { Replica::start(options, &Shutdown::new()).await.unwrap() });
+        let starting =
+            tokio::spawn(async move { Replica::start(options, None, &Shutdown::new()).await.unwrap() });
         // Read while the replica is still starting, alternating between serializable and linearizable reads.
         let mut successful_reads = 0;
         let reading = async {

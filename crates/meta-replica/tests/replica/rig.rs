@@ -68,7 +68,7 @@ impl SingleReplica {
     /// Starts a replica and waits until it is ready.
     pub async fn open(options: ReplicaOptions, dir: TempDir) -> Self {
         let replica =
-            within("the replica to start", Replica::start(options, &Shutdown::new())).await.unwrap();
+            within("the replica to start", Replica::start(options, None, &Shutdown::new())).await.unwrap();
         within("a leader", replica.ready()).await;
         let channel = channel(replica.client_addr()).await;
         Self { replica, dir, kv: KvClient::new(channel.clone()), lease: LeaseClient::new(channel) }
@@ -165,7 +165,7 @@ impl ThreeReplicas {
     pub async fn reopen(&mut self, indexes: &[usize]) {
         let starts = indexes.iter().map(|i| {
             let options = self.options[*i].clone();
-            async move { Replica::start(options, &Shutdown::new()).await.unwrap() }
+            async move { Replica::start(options, None, &Shutdown::new()).await.unwrap() }
         });
         let replicas = within("the replicas to start", futures_util::future::join_all(starts)).await;
         for (i, replica) in indexes.iter().zip(replicas) {

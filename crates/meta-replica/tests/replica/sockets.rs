@@ -93,12 +93,13 @@ async fn a_write_that_arrives_before_the_cluster_has_formed_is_served() {
         let start_second = async {
             // Over TCP, a replica that is still joining holds a call for only 200 ms. On a socket it must wait longer.
             tokio::time::sleep(Duration::from_millis(300)).await;
-            Replica::start(second, &shutdown).await
+            Replica::start(second, None, &shutdown).await
         };
         let (_revision, second_replica) = tokio::join!(put(&mut kv, "k", "v"), start_second);
         second_replica
     };
-    let both = Box::pin(async { tokio::join!(Replica::start(first, &shutdown), write_and_start_second) });
+    let both =
+        Box::pin(async { tokio::join!(Replica::start(first, None, &shutdown), write_and_start_second) });
     let (first, second) = within("the cluster", both).await;
     first.unwrap().abandon().await;
     second.unwrap().abandon().await;
@@ -149,7 +150,7 @@ async fn a_start_fails_rather_than_remove_a_live_socket_or_another_file() {
     ] {
         let mut options = options(&dir);
         options.connections.client_sockets = vec![url(&path("first")), url(&path(name))];
-        let error = Replica::start(options, &Shutdown::new()).await.err().expect(name).to_string();
+        let error = Replica::start(options, None, &Shutdown::new()).await.err().expect(name).to_string();
         assert!(error.starts_with("listen.client-sockets: ") && error.contains(expected), "{error}");
         // Only the six entries from above exist: the failed start has also removed its socket `first`.
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 6, "{name}");

@@ -28,7 +28,7 @@ fn options(dir: &Path) -> Vec<ReplicaOptions> {
 }
 
 async fn start(options: &ReplicaOptions) -> Replica {
-    Box::pin(Replica::start(options.clone(), &Shutdown::new())).await.unwrap()
+    Box::pin(Replica::start(options.clone(), None, &Shutdown::new())).await.unwrap()
 }
 
 async fn metactl(replicas: &[ReplicaOptions], line: &str) -> CommandResult {

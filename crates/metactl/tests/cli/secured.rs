@@ -53,7 +53,7 @@ async fn commands_work_with_certificates_and_tokens_on_a_secured_cluster() {
         security: security(&pki, &pki.issue("r1", Some(Role::Replica))),
         ..ReplicaOptions::default()
     };
-    let replica = Replica::start(options, &Shutdown::new()).await.unwrap();
+    let replica = Replica::start(options, None, &Shutdown::new()).await.unwrap();
     replica.ready().await;
     let store = replica.client_addr().to_string();
     // Returns the store client and the host config of a process.

@@ -72,7 +72,7 @@ async fn a_restored_snapshot_starts_a_frozen_cluster_with_the_same_keys() {
         data_dir: restored,
         ..ReplicaOptions::default()
     };
-    let replica = Replica::start(options, &Shutdown::new()).await.unwrap();
+    let replica = Replica::start(options, None, &Shutdown::new()).await.unwrap();
     replica.ready().await;
     let endpoint = replica.client_addr().to_string();
     let read = tokio::task::spawn_blocking(move || {

@@ -190,7 +190,8 @@ async fn a_command_fails_over_from_a_replica_that_is_still_starting() {
     };
     let shutdown = Shutdown::new();
     let replica_shutdown = shutdown.clone();
-    let starting = tokio::spawn(async move { Replica::start(options, &replica_shutdown).await.map(drop) });
+    let starting =
+        tokio::spawn(async move { Replica::start(options, None, &replica_shutdown).await.map(drop) });
     let endpoints = format!("{address}:2379,{}", replica.client_addr());
     let check_failover = move || {
         testkit::eventually(Duration::from_secs(30), "the starting replica listens", || {

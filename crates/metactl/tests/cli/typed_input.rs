@@ -43,7 +43,7 @@ async fn endpoints_timeouts_and_transactions_are_parsed_leniently() {
         listen_peer: (host, 0).into(),
         ..ReplicaOptions::default()
     };
-    let replica = Replica::start(options, &Shutdown::new()).await.unwrap();
+    let replica = Replica::start(options, None, &Shutdown::new()).await.unwrap();
     replica.ready().await;
     let endpoint = format!("{host}:2379");
     // The empty first line ends the comparisons of a transaction. Lines may end with CRLF or with CR alone.

@@ -36,7 +36,7 @@ use self::worker::Worker;
 /// Starts a replica that also serves the status routes.
 pub async fn start_replica(options: ReplicaOptions, shutdown: &Shutdown) -> Result<Replica, StartError> {
     let routes = StatusRoutes { started: OnceCell::new(), shutdown: shutdown.clone() };
-    Replica::start_extended(options, Arc::new(routes), shutdown).await
+    Replica::start(options, Some(Arc::new(routes)), shutdown).await
 }
 
 struct StatusRoutes {

@@ -97,8 +97,10 @@ impl Budget {
         if let Some(own) = usage.filter(|_| measured.age == 0) {
             self.majority_quota = with_majority_quota(kv, own).await.map(|agreed| agreed.quota);
         }
-        let smaller =
-            |own: Usage| Usage::new(own.used, own.quota.min(self.majority_quota.unwrap_or(u64::MAX)));
+        let smaller = |own: Usage| Usage {
+            used: own.used,
+            quota: own.quota.min(self.majority_quota.unwrap_or(u64::MAX)),
+        };
         let usage = usage.map(smaller);
         let estimate = usage.map_or(measured.bytes, |usage| measured.bytes.min(usage.used));
         let to_free = |usage| excess(estimate, limit(max_bytes, usage), usage);
@@ -204,11 +206,11 @@ mod tests {
             (100, 100, None, 0),
             (100, 101, None, 11),
             (0, 5000, None, 0),
-            (0, 600, Some(Usage::new(700, 1000)), 150),
-            (900, 600, Some(Usage::new(700, 1000)), 150),
-            (900, 10, Some(Usage::new(850, 1000)), 0),
-            (900, 10, Some(Usage::new(860, 1000)), 110),
-            (0, 10, Some(Usage::new(20, i64::MAX.unsigned_abs())), 0),
+            (0, 600, Some(Usage { used: 700, quota: 1000 }), 150),
+            (900, 600, Some(Usage { used: 700, quota: 1000 }), 150),
+            (900, 10, Some(Usage { used: 850, quota: 1000 }), 0),
+            (900, 10, Some(Usage { used: 860, quota: 1000 }), 110),
+            (0, 10, Some(Usage { used: 20, quota: i64::MAX.unsigned_abs() }), 0),
         ] {
             assert_eq!(
                 excess(estimate, limit(max_bytes, usage), usage),

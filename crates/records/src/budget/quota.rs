@@ -16,7 +16,7 @@ pub async fn with_majority_quota(kv: &dyn Kv, usage: Usage) -> Option<Usage> {
     let voters = members.iter().filter(|member| member.is_voter);
     let quotas: Vec<_> =
         voters.map(|voter| voter.status.as_ref().ok().map(|status| status.usage.quota)).collect();
-    Some(Usage::new(usage.used, of_majority(&quotas)?))
+    Some(Usage { used: usage.used, quota: of_majority(&quotas)? })
 }
 
 /// `quotas` has an entry for each voter. Of two middle values, the larger counts.

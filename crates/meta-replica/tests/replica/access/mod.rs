@@ -49,7 +49,7 @@ impl Store {
         security.ca_file = pki.ca_file();
         change(&mut options);
         let replica =
-            within("the replica to start", Replica::start(options, &Shutdown::new())).await.unwrap();
+            within("the replica to start", Replica::start(options, None, &Shutdown::new())).await.unwrap();
         within("a leader", replica.ready()).await;
         Self { replica, pki, _dir: dir }
     }

@@ -237,7 +237,7 @@ async fn a_replica_that_has_not_joined_is_unavailable() {
         Exchange::open(client_port, "POST /v3/kv/range").await.json().await
     };
     tokio::select! {
-        _ = Replica::start(options, &shutdown) => panic!("the start ended without the second member"),
+        _ = Replica::start(options, None, &shutdown) => panic!("the start ended without the second member"),
         response = within("a response", call) => {
             assert_eq!(response.status, 503);
             assert_eq!(response.body["code"], Code::Unavailable as i32);

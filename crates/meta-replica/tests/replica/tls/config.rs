@@ -55,7 +55,7 @@ async fn the_config_check_and_the_start_fail_with_the_same_error() {
         change(&mut options);
         let error = options.check().expect_err(expected).to_string();
         assert!(error.contains(expected) && error.lines().count() == 1, "{error}");
-        let started = within("the start to fail", Replica::start(options, &Shutdown::new())).await;
+        let started = within("the start to fail", Replica::start(options, None, &Shutdown::new())).await;
         assert_eq!(started.err().map(|error| error.to_string()), Some(error));
     }
     // Two configurations pass the check: a secured port on all interfaces, and, without `security.enable`, an advertised

@@ -72,7 +72,7 @@ fn id(replica: &Replica) -> u64 {
 async fn put(replica: &Replica) {
     let put =
         Command::Put(PutRequest { key: "k".into(), value: vec![0; 100_000].into(), ..PutRequest::default() });
-    replica.raft().propose(&put, TIMEOUT).await.unwrap();
+    replica.raft().propose(None, &put, TIMEOUT).await.unwrap();
 }
 
 /// Returns the result with which `eventually_async` tries again, unless `is_done`.
@@ -212,7 +212,7 @@ async fn a_replica_connects_only_to_a_replica_certificate_for_the_peers_host() {
         }
     };
     tokio::select! {
-        _ = Replica::start(options, &shutdown) => panic!("the replica started without its peer"),
+        _ = Replica::start(options, None, &shutdown) => panic!("the replica started without its peer"),
         () = within("connections", check) => {}
     }
 }
@@ -297,7 +297,7 @@ async fn a_majority_stops_only_for_a_newer_cluster_that_has_revoked_its_certific
     // The certificates are revoked by mistake, without a restore.
     single.shutdown().await;
     revoke(&certificates);
-    let single = Replica::start(own.clone(), &Shutdown::new()).await.unwrap();
+    let single = Replica::start(own.clone(), None, &Shutdown::new()).await.unwrap();
     let majority = assert_restart_and_commit(majority, &others).await;
     // The certificates are revoked, but the restored cluster's revision is not high enough to count as newer.
     let single = restore_alone(single, &mut own, SMALL_BUMP).await;
@@ -323,7 +323,7 @@ async fn a_majority_stops_only_for_a_newer_cluster_that_has_revoked_its_certific
     put(&single).await;
     tokio::join!(single.shutdown(), second.shutdown());
     revoke(&certificates);
-    let single = Replica::start(own.clone(), &Shutdown::new()).await.unwrap();
+    let single = Replica::start(own.clone(), None, &Shutdown::new()).await.unwrap();
     let mut majority = assert_restart_and_commit(majority, &others).await;
 
     // Now the newer cluster gets its quorum. One old replica notices that while it runs, and the other when it starts.
@@ -333,7 +333,8 @@ async fn a_majority_stops_only_for_a_newer_cluster_that_has_revoked_its_certific
     assert!(reason.contains("r1 was replaced in a recovery"), "{reason}");
     majority.pop().unwrap().shutdown().await;
     let start_error = async |options: &ReplicaOptions| {
-        let started = within("the start to fail", Replica::start(options.clone(), &Shutdown::new())).await;
+        let started =
+            within("the start to fail", Replica::start(options.clone(), None, &Shutdown::new())).await;
         started.err().expect("a replaced replica has started").to_string()
     };
     assert!(start_error(&others[1]).await.contains("belongs to a newer cluster"));

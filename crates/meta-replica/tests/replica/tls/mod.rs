@@ -36,8 +36,9 @@ fn use_files(options: &mut ReplicaOptions, pki: &TestPki, cert: &TestCert) {
 }
 
 async fn start(options: &ReplicaOptions) -> Replica {
-    let replica =
-        within("the replica to start", Replica::start(options.clone(), &Shutdown::new())).await.unwrap();
+    let replica = within("the replica to start", Replica::start(options.clone(), None, &Shutdown::new()))
+        .await
+        .unwrap();
     within("a leader", replica.ready()).await;
     replica
 }

@@ -23,7 +23,7 @@ pub async fn replica_with(change: impl FnOnce(&mut ReplicaOptions)) -> (TempDir,
         ..ReplicaOptions::default()
     };
     change(&mut options);
-    let replica = Replica::start(options, &Shutdown::new()).await.unwrap();
+    let replica = Replica::start(options, None, &Shutdown::new()).await.unwrap();
     replica.ready().await;
     (dir, replica)
 }
