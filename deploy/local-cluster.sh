@@ -101,8 +101,6 @@ init_secure() {
 
 # Creates the dispatchers' key for secrets. With --secure, the cluster directory has it.
 init_key() {
-  # The binaries of an earlier release know no secrets.
-  "$bin/metactl" secret --help > /dev/null 2>&1 || return 0
   mkdir -p "$dir/keys"
   "$bin/metactl" secret key add "$dir/keys/secrets.key" > /dev/null || die "metactl secret key add failed"
 }

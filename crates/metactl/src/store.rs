@@ -29,7 +29,7 @@ const TLS_CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// Size limit of a response. A range response can be far larger than any request.
 const MAX_RESPONSE_BYTES: usize = 1 << 31;
 
-/// Up to 0.3.0, a replica that is cut off reports its last leader, so only its errors show that it does not work.
+/// True if a replica has a leader, and reports no problem.
 fn works(status: &pb::StatusResponse) -> bool {
     status.leader != 0 && meta_api::status::member_problem(&status.errors, true).is_none()
 }
@@ -57,7 +57,7 @@ impl Store {
                         unhealthy = unhealthy.or(Some(store));
                         continue;
                     }
-                    // An older replica reports its status only to root, but serves this user's other requests.
+                    // Some versions of etcd report their status only to root, but serve this user's other requests.
                     Err(status) if status.code() == Code::PermissionDenied && !requires_tls(&status) => {
                         return Ok(store);
                     }

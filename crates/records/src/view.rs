@@ -183,7 +183,7 @@ impl Scope {
 
     /// The scope of [`crate::index::is_trusted`].
     pub fn index_status() -> Self {
-        Self::nodes().and_all::<IndexStatusKey>()
+        Self::default().and_all::<IndexStatusKey>()
     }
 
     /// Adds the index entries and their status. [`crate::invariants()`] checks I19 only if the view has them.

@@ -57,7 +57,7 @@ pub struct DeploymentRow {
     /// The team that owns it. Absent if a user does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub team: Option<String>,
-    /// Whether it makes progress. Null from a dispatcher of an earlier release.
+    /// Whether it makes progress.
     #[serde(default)]
     pub health: Option<DeploymentHealth>,
     /// Why it is unhealthy, with the likeliest root cause first.
@@ -100,9 +100,7 @@ impl DeploymentRow {
             Status::Suspended => "the deployment is suspended",
             Status::Finished => "the job has finished",
             _ if self.job.is_none() => "the deployment has no job at the moment",
-            Status::Running => {
-                "the job has just started, Flink does not respond, or the job's node is of an earlier release"
-            }
+            Status::Running => "the job has just started, or Flink does not respond",
             _ => "the job is starting or stopping",
         }
     }
@@ -233,7 +231,7 @@ pub struct GenerationRow {
     /// The line of Flink that its application runs on, once that is known.
     #[serde(default)]
     pub flink_version: Option<String>,
-    /// What has become of it, for a client that waits. Null from a dispatcher of an earlier release.
+    /// What has become of it, for a client that waits.
     #[serde(default)]
     pub outcome: Option<GenerationOutcome>,
 }

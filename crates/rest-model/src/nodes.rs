@@ -62,7 +62,7 @@ pub struct NodeRow {
     pub enforcement: Enforcement,
     /// The Metastore version that the process runs.
     pub version: String,
-    /// The features that jobs and packages can require. Processes of earlier releases have none.
+    /// The features that not every process has, and that jobs can require.
     #[schema(value_type = Vec<String>)]
     pub capabilities: Capabilities,
     /// The Java installation that the node found.

@@ -17,7 +17,7 @@ pub struct StoreMembers {
     pub members: Vec<StoreMember>,
     /// The alarms.
     pub alarms: Vec<StoreAlarm>,
-    /// How well the hosts' clocks agree. A store of 0.5.0 or older does not report that.
+    /// How well the hosts' clocks agree. Absent if the store does not report that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clocks: Option<StoreClocks>,
 }

@@ -13,7 +13,7 @@ use meta_client::Snapshot;
 use meta_types::{Event, EventKind, KeyRange, KeyValue, Op};
 use records::jobs::{Driven, Round, Scheduler};
 use records::keys::{JobKey, JobOwnerKey, NodeKey};
-use records::record::{Capability, Encrypted, Job, JobOwner, Node, NodeRef, Offer};
+use records::record::{Encrypted, Job, JobOwner, Node, NodeRef, Offer};
 use records::secrets::Cipher;
 use records::{JobId, TxnBuilder, View};
 use serde_json::{from_value, json};
@@ -97,7 +97,6 @@ impl Simulation {
         let mut offer = Offer::default();
         (offer.memory_bytes, offer.cpu_millis) = (16 << 30, 8_000);
         node.set_offer(&offer);
-        node.advertise(Capability::RESOURCES);
         self.apply(TxnBuilder::new().put(&NodeKey { node: format!("node-{number}") }, &node))
     }
 

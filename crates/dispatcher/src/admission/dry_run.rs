@@ -6,11 +6,9 @@ use flink_rest::query::Query;
 use process_kit::audit::Audit;
 use records::deployments::Tick;
 use records::keys::UnitKey;
-use records::record::Capability;
 use records::runs::{Trial, admit_run};
 use records::{Scope, TriggerId, UnitId};
 
-use super::settings::check_dispatchers;
 use super::sharing::Submitter;
 use super::template::{StubOf, parse_to_upload};
 use crate::error::{ApiError, bad_request};
@@ -110,7 +108,6 @@ impl DryRun {
             findings.warnings.push(format!("the job is not planned: {reason}"));
             return Ok(findings);
         }
-        check_dispatchers(app, Capability::GRAPHS, "plan").await?;
         let check = trial.check(&view, name, request_id)?;
         Submitter::new(&view, &check.actor).check_waiting(app).await?;
         let scope = Scope::run(&check.trigger).and_job(&check.job).and_nodes();

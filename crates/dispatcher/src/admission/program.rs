@@ -17,7 +17,7 @@ pub(super) struct Program {
     pub entry_classes: Vec<String>,
     /// True if the JAR was attached to this request, and is not stored yet.
     pub is_new: bool,
-    /// The capabilities that a node needs to run the JAR.
+    /// The capabilities that a node needs to run the program.
     pub requires: Capabilities,
 }
 
@@ -27,7 +27,7 @@ pub(super) async fn attached_program(
     file: &SpooledFile,
     stored: Option<PackageRef>,
 ) -> Result<Program, ApiError> {
-    let (info, requires) = jar_deploy::examine(file).await?;
+    let info = jar_deploy::examine(file).await?;
     if !info.is_archive {
         return Err(bad_request(format!("{} is not a JAR", file.name)).into());
     }
@@ -37,7 +37,7 @@ pub(super) async fn attached_program(
         package: stored.unwrap_or(PackageRef { unit: jar_deploy::jar_unit("attached")?, op: String::new() }),
         file_name: file.name.clone(),
         entry_classes: info.entry_classes,
-        requires,
+        requires: Capabilities::default(),
     })
 }
 
@@ -62,7 +62,7 @@ pub(super) fn uploaded_program(stated: &StatedRequest, jar: Option<&Jar>) -> Res
         file_name: jar.file_name.clone(),
         entry_classes: jar.entry_classes.clone(),
         is_new: false,
-        requires: jar.requirements(),
+        requires: Capabilities::default(),
     })
 }
 

@@ -6,10 +6,9 @@ use meta_types::KeyRange;
 use process_kit::audit::Audit;
 use records::deployments::Tick;
 use records::keys::{RunOwnerKey, ScheduleKey};
-use records::nodes::dispatcher_without;
 use records::owner_rights::OwnerRights;
 use records::plan::unless_stale;
-use records::record::{Capability, RunCode, Schedule};
+use records::record::{RunCode, Schedule};
 use records::schedules::{Advance, Advanced, advance, advance_scope};
 use records::{Committed, Failure, JobId, Scope, View, quotas};
 
@@ -45,10 +44,6 @@ pub(crate) async fn step(
     let mut request =
         Advance::new(Tick::new(session.me, session.lease, now_ms()), JobId::from_random(rand::random()));
     let is_ahead = record.timetable().is_ok_and(|table| record.is_ahead(&table, request.tick.now_ms));
-    if is_ahead {
-        request.may_rewind =
-            dispatcher_without(&app.mirror.views().borrow(), Capability::CALENDAR)?.is_none();
-    }
     let submitter = Submitter::new(&app.mirror.views().borrow(), &actor);
     let (mut _permit, mut _turn) = (None, None);
     if record.wants_run_at().is_some_and(|at| at <= request.tick.now_ms) {
@@ -85,7 +80,7 @@ pub(crate) async fn step(
     match done {
         Ok(Committed { result: Some((result, code)), revision, wrote }) => {
             report(app, &key.name, &result, actor.name(), code.as_ref());
-            if wrote && is_ahead && request.may_rewind {
+            if wrote && is_ahead {
                 tracing::warn!(
                     schedule = key.name,
                     "the schedule was ahead of the cluster's time; returned it to the present"

@@ -8,7 +8,6 @@ use flink_rest::RestError;
 use flink_rest::jar::Script;
 use flink_rest::run_request::SAVEPOINT_KEYS;
 use records::applications;
-use records::applications::TASK_MANAGERS_PER_TRANSACTION;
 use records::jobs::{LaunchSettings, check_restart_keys, on_lost_store, restart_strategy};
 use records::record::{
     Capabilities, Capability, Engine, JobSpec, OnLostStore, PackageRef, Resources, RestartStrategy,
@@ -77,18 +76,6 @@ impl Settings {
         };
         launch.map_err(|rejection| invalid(&rejection.text))?;
         let application = check_application(stated, configuration, options, parallelism)?;
-        if !options.files.is_empty() {
-            check_dispatchers(app, Capability::FILES, "files").await?;
-        }
-        if options.standby.is_some_and(|count| count > 0) {
-            check_dispatchers(app, Capability::STANDBY, "standby").await?;
-        }
-        if options.is_application()
-            && applications::size(configuration, parallelism, options)
-                .is_ok_and(|size| size.task_managers_for(parallelism) > TASK_MANAGERS_PER_TRANSACTION)
-        {
-            check_dispatchers(app, Capability::AUTOSCALING, "an application of this size").await?;
-        }
         let (restart, on_lost_store) = match engine {
             Engine::Process => (
                 restart_strategy(configuration, &app.options.restart.settings())
@@ -161,7 +148,7 @@ pub(super) fn engine_of(
     Ok(engine)
 }
 
-/// A dispatcher of an earlier release would keep cancelling the TaskManagers that it does not expect.
+/// Fails unless every registered dispatcher has a capability, which `feature` needs.
 pub(crate) async fn check_dispatchers(
     app: &AppState,
     capability: Capability,

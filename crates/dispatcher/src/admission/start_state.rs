@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
-use cluster_member::node_api::{OccupancyQuery, StartProblem, StartQuery, StartReport, StateListing};
+use cluster_member::node_api::{OccupancyQuery, StartProblem, StartQuery, StartReport};
 use flink_rest::RestError;
 use flink_rest::run_request::SAVEPOINT_KEYS;
 use futures_util::{StreamExt as _, stream};
@@ -23,7 +23,6 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::{Instant, timeout_at};
 
-use super::settings::check_dispatchers;
 use crate::error::{ApiError, bad_request, unavailable};
 use crate::state::AppState;
 
@@ -118,11 +117,6 @@ impl<'a> StateReader<'a> {
         if nodes.is_empty() {
             return Ok(None);
         }
-        if !nodes.iter().any(|(_, node)| node.capabilities().contains(Capability::START_STATE)) {
-            let (name, node) = nodes.swap_remove(0);
-            let listed = is_listed(self.app, name, node, &directory).await;
-            return listed.map(Some).map_err(|cause| unchecked(&directory, &cause));
-        }
         let query = serde_json::json!(OccupancyQuery { directory: directory.clone() });
         let reports = ask_all(self.app, nodes, "/state/occupied", &query).await;
         let reports: Vec<(_, bool)> = reports.map_err(|cause| unchecked(&directory, &cause))?;
@@ -185,10 +179,6 @@ impl<'a> StateReader<'a> {
                  a directory below its checkpoints or savepoints"
             );
             return Err(bad_request(text).into());
-        }
-        if !all.is_empty() {
-            check_dispatchers(self.app, Capability::START_STATE, "a start from the state of another job")
-                .await?;
         }
         Ok(all)
     }
@@ -339,17 +329,7 @@ impl<'a> StateReader<'a> {
     }
 }
 
-/// Returns whether a node of version 0.2.0 lists state in the directory.
-async fn is_listed(app: &AppState, name: String, node: Node, directory: &str) -> Result<bool, String> {
-    let address = node.node_address.ok_or_else(|| format!("node {name} has no address"))?;
-    let listed = ask_node::<StateListing>(app, name, address, "/state/list", &Value::Null);
-    let listed = timeout_at(Instant::now() + NODE_DEADLINE, listed).await;
-    let (_, listing) = listed.map_err(|_| format!("no node has responded within {NODE_DEADLINE:?}"))??;
-    let prefix = format!("{directory}/");
-    Ok(listing.entries.iter().any(|entry| entry.path.starts_with(&prefix)))
-}
-
-/// Sends a query to the nodes that know it, and fails if none of them responds.
+/// Sends a query to the nodes, and fails if none of them responds.
 pub(super) async fn ask_all<T: DeserializeOwned>(
     app: &AppState,
     nodes: Vec<(String, Node)>,
@@ -358,9 +338,7 @@ pub(super) async fn ask_all<T: DeserializeOwned>(
 ) -> Result<Vec<(String, T)>, String> {
     let mut calls = Vec::new();
     for (name, node) in nodes {
-        let address =
-            node.node_address.clone().filter(|_| node.capabilities().contains(Capability::START_STATE));
-        calls.extend(address.map(|address| ask_node(app, name, address, route, query)));
+        calls.extend(node.node_address.map(|address| ask_node(app, name, address, route, query)));
     }
     let mut results = stream::iter(calls).buffer_unordered(CONCURRENT_NODES);
     let (mut reports, mut failure) = (Vec::new(), None);

@@ -5,7 +5,7 @@ use axum::response::Response;
 use flink_rest::{RestError, respond};
 use http::StatusCode;
 use records::ownership::{Actor, TEAM_PREFIX, describe_owner, team_owner};
-use records::record::{Capability, Team, UserRole};
+use records::record::{Team, UserRole};
 use records::rights::{Names, names_scope};
 use records::teams::{self, Teams};
 use records::tokens::check_owner_name;
@@ -13,20 +13,19 @@ use records::{Plan, Rejection, View};
 use rest_model::{ErrorResponse, TeamList, Transferred};
 
 use crate::admission::detached;
-use crate::admission::settings::check_dispatchers;
 use crate::admission::warnings::with_warnings;
 use crate::error::{ApiError, bad_request, not_owner, of_failure};
 use crate::params::{actor_of, flag_of, parameters_of};
 use crate::services::teams as service;
 use crate::state::AppState;
 
-/// Fails unless this dispatcher authenticates its users, and every dispatcher enforces teams and accepts sessions.
-pub(super) async fn check_supported(app: &AppState, actor: Actor, feature: &str) -> Result<(), RestError> {
+/// Fails unless this dispatcher authenticates its users.
+pub(super) fn check_secured(actor: &Actor, feature: &str) -> Result<(), RestError> {
     if actor.name().is_none() {
         let text = format!("{feature} needs a secured cluster: set security.enable");
         return Err(RestError::new(StatusCode::CONFLICT, text));
     }
-    check_dispatchers(app, Capability::TEAMS, feature).await
+    Ok(())
 }
 
 /// Commits a change, and responds once this dispatcher applies it to requests.
@@ -70,7 +69,7 @@ pub(crate) async fn put(
 ) -> Result<Response, ApiError> {
     let query = parameters_of(&request, &["private"])?;
     let private = query.get("private").map(|_| flag_of(&query, "private")).transpose()?;
-    check_supported(&app, actor_of(&request), "a team").await?;
+    check_secured(&actor_of(&request), "a team")?;
     teams::check_name(&name)?;
     // Version 0.2.0 has deleted teams without these steps.
     if Teams::of(&app.fresh(teams::scope()).await?)?.get(&name).is_none() {

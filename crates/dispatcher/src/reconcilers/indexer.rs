@@ -1,10 +1,9 @@
-//! Schedules the checks of [`records::index::Indexer`], and withdraws the indexes when an earlier release registers.
+//! Schedules the checks of [`records::index::Indexer`].
 
 use std::time::Duration;
 
 use cluster_member::reconciler::recorded;
-use records::Scope;
-use records::index::{self, Checked, Indexer};
+use records::index::{Checked, Indexer};
 use retry_policy::Policy;
 use tokio::time::{Instant, sleep};
 
@@ -28,21 +27,18 @@ const REST_FACTOR: u32 = 4;
 pub async fn run(app: AppState, metrics: HistoryMetrics) {
     let (mut peers, mut indexer) = (Peers::new(&app), Indexer::default());
     let (mut due, mut backoff) = (Instant::now(), Policy::SESSION.start());
-    let (mut was_trusted, mut must_withdraw) = (false, false);
+    let mut was_trusted = false;
     let history = app.rounds.of(NAME);
     loop {
         sleep(POLL_INTERVAL).await;
-        let had_older = peers.has_older;
-        let has_changed = peers.refresh();
-        if had_older != peers.has_older || (was_trusted && peers.lacks_index_status()) {
+        peers.refresh();
+        if was_trusted && peers.lacks_index_status() {
             due = Instant::now();
         }
         if !peers.is_selected(&app) {
             (indexer, was_trusted) = (Indexer::default(), false);
             metrics.index_trusted.set(0);
             history.stand_by();
-            // The selected dispatcher may have crashed, and the status must be gone before the older process leaves.
-            must_withdraw = peers.has_older && (must_withdraw || has_changed) && !withdraw(&app).await;
             continue;
         }
         if Instant::now() < due {
@@ -51,7 +47,7 @@ pub async fn run(app: AppState, metrics: HistoryMetrics) {
         let started = Instant::now();
         let pause = match recorded(&app.rounds, NAME, indexer.check(&*app.kv)).await {
             Some(checked) => {
-                report(&checked, was_trusted, peers.has_older);
+                report(&checked, was_trusted);
                 let rest = if was_trusted && checked.is_trusted {
                     started.elapsed() * REST_FACTOR
                 } else {
@@ -61,7 +57,7 @@ pub async fn run(app: AppState, metrics: HistoryMetrics) {
                 metrics.index_trusted.set(checked.is_trusted.into());
                 metrics.index_repairs.inc_by(checked.repaired);
                 backoff.reset();
-                interval(&checked, peers.has_older).max(rest.min(MAX_INTERVAL))
+                interval(&checked).max(rest.min(MAX_INTERVAL))
             }
             None => backoff.next_delay(),
         };
@@ -69,33 +65,21 @@ pub async fn run(app: AppState, metrics: HistoryMetrics) {
     }
 }
 
-/// Withdraws the status if an earlier release is registered. Returns false if the store did not respond.
-async fn withdraw(app: &AppState) -> bool {
-    let planner = |view: &records::View| match index::all_maintain_indexes(view)? {
-        true => Ok(records::Plan::already(false)),
-        false => index::withdraw(view),
-    };
-    app.commit_plan(&Scope::index_status(), planner).await.is_ok()
-}
-
-fn interval(checked: &Checked, has_older: bool) -> Duration {
-    if !checked.is_trusted && !has_older {
+fn interval(checked: &Checked) -> Duration {
+    if !checked.is_trusted {
         return Duration::ZERO;
     }
     (MIN_INTERVAL + Duration::from_secs(checked.records / RECORDS_PER_SECOND)).min(MAX_INTERVAL)
 }
 
-fn report(checked: &Checked, was_trusted: bool, has_older: bool) {
-    if checked.repaired > 0 && !has_older {
+fn report(checked: &Checked, was_trusted: bool) {
+    if checked.repaired > 0 {
         tracing::info!(records = checked.repaired, "repaired index entries");
     }
     match (was_trusted, checked.is_trusted) {
         (false, true) => tracing::info!(records = checked.records, "the indexes are complete"),
         (true, false) => {
-            tracing::warn!(
-                older_release = has_older,
-                "the indexes are incomplete; reading all records until they are rebuilt"
-            );
+            tracing::warn!("the indexes are incomplete; reading all records until they are rebuilt");
         }
         (true, true) | (false, false) => {}
     }

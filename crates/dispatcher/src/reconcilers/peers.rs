@@ -4,7 +4,7 @@
 //! dispatchers run them at once.
 
 use records::keys::{IndexStatusKey, NodeKey};
-use records::record::{Capability, NodeRef};
+use records::record::NodeRef;
 use records::{Parsed, View};
 use tokio::sync::watch;
 
@@ -15,38 +15,26 @@ pub struct Peers {
     views: watch::Receiver<View>,
     nodes: Parsed<NodeKey>,
     is_loaded: bool,
-    /// The selected dispatcher, if any that can do the work is registered.
+    /// The selected dispatcher, if any is registered.
     selected: Option<NodeRef>,
-    /// True if a process of an earlier release is registered.
-    pub has_older: bool,
 }
 
 impl Peers {
     pub fn new(app: &AppState) -> Self {
-        Self {
-            views: app.mirror.views(),
-            nodes: Parsed::default(),
-            is_loaded: false,
-            selected: None,
-            has_older: false,
-        }
+        Self { views: app.mirror.views(), nodes: Parsed::default(), is_loaded: false, selected: None }
     }
 
-    /// Reads the latest view, and returns true if a registration has changed.
-    pub fn refresh(&mut self) -> bool {
+    /// Reads the latest view.
+    pub fn refresh(&mut self) {
         let view = self.views.borrow().clone();
         self.is_loaded = view.revision() > 0;
         if self.nodes.update(&view).is_empty() {
-            return false;
+            return;
         }
-        let (current, older): (Vec<_>, Vec<_>) =
-            self.nodes.iter().partition(|(_, node)| node.capabilities().contains(Capability::INDEXES));
-        let dispatchers = current.into_iter().filter(|(_, node)| node.is_dispatcher());
+        let dispatchers = self.nodes.iter().filter(|(_, node)| node.is_dispatcher());
         let first = dispatchers.min_by_key(|(_, node)| node.create_revision);
         self.selected =
             first.map(|(key, node)| NodeRef { node: key.node.clone(), incarnation: node.create_revision });
-        self.has_older = !older.is_empty();
-        true
     }
 
     /// True if this dispatcher is the selected one.

@@ -9,7 +9,6 @@ use cluster_member::reconciler::Reconciler;
 use process_kit::RoundReport;
 use records::keys::{DeploymentKey, NodeKey};
 use records::pruning::{Selection, StateStatus};
-use records::record::Capability;
 use records::{Parsed, View};
 use rest_model::StateReport;
 use tokio::time::Instant;
@@ -78,9 +77,8 @@ impl StatePruner {
     }
 
     fn is_first_dispatcher(&self, view: &View) -> Result<bool, ApiError> {
-        let first = view.all::<NodeKey>()?.into_iter().find(|(_, node)| {
-            node.is_dispatcher() && !node.stopping && node.capabilities().contains(Capability::PRUNING)
-        });
+        let first =
+            view.all::<NodeKey>()?.into_iter().find(|(_, node)| node.is_dispatcher() && !node.stopping);
         Ok(first.is_some_and(|(key, _)| key.node == self.app.options.node_name))
     }
 }

@@ -38,7 +38,7 @@ pub(crate) async fn run(app: AppState) {
     }
 }
 
-/// Returns the number of the node's last sample. A node of an earlier release has none.
+/// Returns the number of the node's last sample.
 async fn collect(app: &AppState, address: &str, after: u64) -> Option<u64> {
     let response =
         timeout(NODE_TIMEOUT, app.nodes.get_json(address, &format!("/samples?after={after}"))).await.ok()?;

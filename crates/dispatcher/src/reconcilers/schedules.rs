@@ -15,7 +15,7 @@ use process_kit::{Metrics, RoundReport};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use records::keys::{JobKey, NodeKey, ScheduleKey};
-use records::record::{Capability, Schedule};
+use records::record::Schedule;
 use records::schedules::{preferred_dispatcher, why_stalled};
 use records::{Changes, JobId, View};
 
@@ -180,8 +180,7 @@ impl ScheduleReconciler {
             return Ok(Vec::new());
         }
         let nodes = view.all::<NodeKey>()?.into_iter();
-        let peers =
-            nodes.filter(|(_, node)| node.capabilities().contains(Capability::SCHEDULES) && !node.stopping);
+        let peers = nodes.filter(|(_, node)| node.is_dispatcher() && !node.stopping);
         let peers: Vec<_> = peers.map(|(key, _)| key.node).collect();
         due.retain(|name| {
             let is_own = preferred_dispatcher(name, &peers)

@@ -117,28 +117,6 @@ fn record(options: &DispatcherOptions, advertised: &str) -> Node {
     };
     node.set_rest_url(advertised);
     node.set_settings(&published(options));
-    for capability in [
-        Capability::PLACEMENT,
-        Capability::INDEXES,
-        Capability::PACKAGE_NOTICES,
-        Capability::RESOURCES,
-        Capability::SECRETS,
-        Capability::DEPLOYMENTS,
-        Capability::SCHEDULES,
-        Capability::PRUNING,
-        Capability::STANDBY,
-        Capability::AUTOSCALING,
-        Capability::TEAMS,
-        Capability::START_STATE,
-        Capability::IDENTITIES,
-        Capability::FILES,
-        Capability::GRAPHS,
-        Capability::YIELDING_STANDBYS,
-        Capability::REPLACEMENTS,
-        Capability::CALENDAR,
-        Capability::LEDGERS,
-    ] {
-        node.advertise(capability);
-    }
+    node.advertise(Capability::LEDGERS);
     node
 }

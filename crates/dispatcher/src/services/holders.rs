@@ -1,9 +1,7 @@
 //! Decides how many nodes must hold what a submission brings, and warns if fewer than two hold a package.
 
 use axum::response::Response;
-use meta_client::Stored;
 use records::packages::needed_copies;
-use records::record::{Capability, Node};
 
 use crate::error::ApiError;
 use crate::services::warning::add_warning;
@@ -13,20 +11,12 @@ use crate::state::{AppState, with_deadline};
 const COPIES: usize = 2;
 
 /// Returns the number of copies with which a JAR or a local file survives as many failed hosts as the store does.
-pub(crate) async fn copies_for_submission(
-    app: &AppState,
-    servers: &[(String, Stored<Node>)],
-) -> Result<usize, ApiError> {
+pub(crate) async fn copies_for_submission(app: &AppState) -> Result<u32, ApiError> {
     let voters = match app.kv.inspect() {
         Some(store) => with_deadline(store.voters()).await?,
         None => 1,
     };
-    let needed = needed_copies(voters) as usize;
-    if servers.iter().all(|(_, node)| node.capabilities().contains(Capability::SPREAD_COPIES)) {
-        return Ok(needed);
-    }
-    // A coordinator of an earlier release would choose full nodes to reach the number.
-    Ok(servers.iter().filter(|(_, node)| node.disk_problem().is_none()).count().clamp(1, needed))
+    Ok(needed_copies(voters))
 }
 
 /// Adds a `Warning` header (RFC 7234) if fewer than two nodes hold `what`.

@@ -5,14 +5,13 @@ use std::time::Duration;
 
 use cluster_member::body::SpooledFile;
 use cluster_member::node_api::{Deploy, NodeError, NodeResponse};
-use flink_rest::startable::check_class_name;
 use flink_rest::{RestError, jar};
 use http::StatusCode;
 use icp_store::{FileEntry, Manifest};
 use records::keys::ManifestKey;
 use records::ownership::Actor;
 use records::packages::{JAR_UNIT_PREFIX, package_status, ready_package, shared_jar, stalled};
-use records::record::{Capabilities, Capability, PackageRef};
+use records::record::PackageRef;
 use records::{Class, Scope, UnitId};
 use serde_json::Value;
 use tokio::time::Instant;
@@ -55,18 +54,13 @@ pub fn jar_unit(uuid: &str) -> Result<UnitId, ApiError> {
     Ok(UnitId::new(&format!("{JAR_UNIT_PREFIX}{uuid}"), JAR_VERSION)?)
 }
 
-async fn needed_copies(app: &AppState) -> Result<u32, ApiError> {
-    let copies = copies_for_submission(app, &app.live_servers().await?).await?;
-    Ok(copies.try_into().unwrap_or(u32::MAX))
-}
-
 /// True if a deployment or a schedule can rely on its stored JAR, or if no node could take the JAR anyway.
 pub(crate) async fn is_safely_stored(app: &AppState, package: &PackageRef) -> Result<bool, ApiError> {
     let view = app.fresh(Scope::operation(&package.unit)).await?;
     if records::nodes::live_servers(&view)?.is_empty() {
         return Ok(true);
     }
-    has_confirmed_copies(app, &view, package, needed_copies(app).await?).await
+    has_confirmed_copies(app, &view, package, copies_for_submission(app).await?).await
 }
 
 /// Returns false if the JAR of a deployment or a schedule needs a new package. If it lacks copies and the request has brought its
@@ -109,7 +103,7 @@ pub(crate) async fn find_shared(
     if !matches!(app.mirror.views().borrow().created_at(&key), Ok(Some(_))) {
         return Ok(None);
     }
-    let copies = needed_copies(app).await?;
+    let copies = copies_for_submission(app).await?;
     let Some(view) = app.cached(Freshness::Linearizable).await? else { return Ok(None) };
     let Some(package) = shared_jar(&view, &key.digest, actor, copies)? else { return Ok(None) };
     Ok(has_confirmed_copies(app, &view, &package, copies).await?.then_some(package))
@@ -138,7 +132,7 @@ async fn send_jar(
     loop {
         // A failed try can take as long as a lease, so the nodes are read again.
         let servers = app.live_servers().await?;
-        let deploy = Deploy { origin, copies: copies_for_submission(app, &servers).await? };
+        let deploy = Deploy { origin, copies: copies_for_submission(app).await? as usize };
         let Some((name, node)) = servers.into_iter().find(|(name, _)| tried.insert(name.clone())) else {
             return Err(last.into());
         };
@@ -213,30 +207,16 @@ pub fn text_of(body: &Value) -> String {
     }
 }
 
-/// Reads the entry classes of a JAR. An unreadable file has none.
-pub async fn inspect(file: &SpooledFile) -> jar::JarInfo {
-    let Ok(opened) = file.open() else { return jar::JarInfo::default() };
-    tokio::task::spawn_blocking(move || jar::inspect(opened)).await.unwrap_or_default()
-}
-
-/// Returns the entry classes of a JAR, and the capabilities without which a node would launch it wrongly under engine
-/// `process`. It fails if this dispatcher cannot open its own copy, which says nothing about the JAR.
-pub(crate) async fn examine(file: &SpooledFile) -> Result<(jar::JarInfo, Capabilities), RestError> {
+/// Reads the entry classes of a JAR. Fails if this dispatcher cannot open its own copy, which says nothing about the JAR.
+pub(crate) async fn examine(file: &SpooledFile) -> Result<jar::JarInfo, RestError> {
     let failed = |error: &dyn std::fmt::Display| {
         RestError::new(
             StatusCode::SERVICE_UNAVAILABLE,
             format!("failed to read the received {}: {error}", file.name),
         )
     };
-    let mut opened = file.open().map_err(|error| failed(&error))?;
-    let examined = tokio::task::spawn_blocking(move || {
-        let info = jar::inspect(&mut opened);
-        let needs_launcher = info.entry_classes.iter().any(|class| check_class_name(class).is_err())
-            || jar::Archive::open(opened)
-                .is_ok_and(|archive| archive.has_nested_jars() || archive.manifest().has_launch_attributes());
-        (info, needs_launcher.then_some(Capability::JAR_LAUNCH).into_iter().collect())
-    });
-    examined.await.map_err(|error| failed(&error))
+    let opened = file.open().map_err(|error| failed(&error))?;
+    tokio::task::spawn_blocking(move || jar::inspect(opened)).await.map_err(|error| failed(&error))
 }
 
 #[cfg(test)]

@@ -107,14 +107,13 @@ async fn list(app: &AppState) -> Result<(Node, StateListing), ApiError> {
     let cause = if servers.is_empty() {
         "no node is alive; start one"
     } else {
-        "that needs a node of this release with engine.flink.state-dir"
+        "that needs a node with engine.flink.state-dir"
     };
     let mut failure =
         ApiError::from(Rejection::wrong_state(format!("no live node can list the state directory: {cause}")));
     for (name, record) in servers {
-        let is_able = [Capability::FLINK_APPLICATIONS, Capability::PRUNING]
-            .map(|it| record.capabilities().contains(it));
-        let Some(address) = record.node_address.clone().filter(|_| is_able == [true; 2]) else { continue };
+        let is_able = record.capabilities().contains(Capability::FLINK_APPLICATIONS);
+        let Some(address) = record.node_address.clone().filter(|_| is_able) else { continue };
         let node = Node { name, address };
         match node.call(app, "list", &()).await {
             Ok(listing) => return Ok((node, listing?)),

@@ -39,7 +39,7 @@ use records::audience::Audience;
 use records::frozen::refuse_if_frozen;
 use records::keys::FrozenKey;
 use records::nodes::{is_draining, live_servers};
-use records::record::{Capability, Node};
+use records::record::Node;
 use records::{Committed, Failure, Plan, Rejection, Scope, View, commit, commit_from_guess};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
@@ -237,8 +237,8 @@ impl AppState {
         Ok(done)
     }
 
-    /// Returns the live nodes in random order. Drained nodes come later, then those of earlier releases, and those
-    /// with a full disk last. A dispatcher that is cut off from them fails at once, instead of timing out on each.
+    /// Returns the live nodes in random order. Drained nodes come later, and those with a full disk last.
+    /// A dispatcher that is cut off from them fails at once, instead of timing out on each.
     pub async fn live_servers(&self) -> Result<Vec<(String, Stored<Node>)>, ApiError> {
         let view = self.fresh(Scope::registration()).await?;
         // No node can register then, and the advice to start one would be wrong.
@@ -251,12 +251,8 @@ impl AppState {
         for i in (1..servers.len()).rev() {
             servers.swap(i, rand::random_range(0..=i));
         }
-        // An older coordinator would drop file modes, restore no lost copies, or ignore hosts and zones.
         servers.sort_by_cached_key(|(name, node)| {
-            let capabilities = node.capabilities();
-            let lacks =
-                [Capability::FILE_MODES, Capability::SPREAD_COPIES].map(|it| !capabilities.contains(it));
-            (node.disk_problem().is_some(), lacks, is_draining(&view, name).unwrap_or(false))
+            (node.disk_problem().is_some(), is_draining(&view, name).unwrap_or(false))
         });
         Ok(servers)
     }

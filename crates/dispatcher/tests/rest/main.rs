@@ -20,7 +20,6 @@ mod flink_proxy;
 mod held_packages;
 mod hostile;
 mod hosting;
-mod jar_launch;
 mod jars;
 mod live_work;
 mod lost_packages;

@@ -40,19 +40,12 @@ async fn a_run_goes_from_post_to_finished_job() {
     let range = get_output("stdout?offset=7&limit=2").await;
     assert_eq!(range.text.as_str(), "of");
     assert_eq!(range.header("x-log-offset"), Some("7"));
-    // Like a node of an earlier release, the fake node does not support `since`.
-    for (query, status, text) in [
-        ("since=10m", 501, "node n1 runs an earlier release"),
-        ("since=2026-01-31T12:00:00Z&limit=1", 501, "node n1 runs an earlier release"),
-        ("since=yesterday", 400, "since: expected an age"),
-        ("since=1h&offset=0", 400, "exclude each other"),
-    ] {
+    for (query, status, text) in
+        [("since=yesterday", 400, "since: expected an age"), ("since=1h&offset=0", 400, "exclude each other")]
+    {
         let response = get_output(&format!("stdout?{query}")).await;
         assert!(response.status == status && response.text.contains(text), "{query}: {}", response.text);
     }
-    // Nor does it serve files.
-    let files = get_output("files").await;
-    assert!(files.status == 501 && files.text.contains("node n1 runs an earlier release"), "{}", files.text);
     // A marker replaces the output that the node has dropped. The fake node drops bytes 25 to 35 of standard error.
     let line = format!("stderr of attempt 1 of {job}\n");
     assert_eq!(

@@ -5,7 +5,7 @@ use std::time::Duration;
 use cluster_member::node_api::actor_from_query;
 use records::UnitId;
 use records::ownership::Actor;
-use records::packages::{Targets, is_content_named, needed_copies};
+use records::packages::Targets;
 use records::record::{Policy, UnitOrigin};
 use serde::Deserialize;
 
@@ -43,14 +43,9 @@ impl PutQuery {
                 return Err(bad_request(format!("invalid origin={other}: expected icp, jar or private")));
             }
         };
-        let is_local_file = origin == UnitOrigin::Private && is_content_named(&unit);
         let (targets, policy) = match (self.copies, self.nodes.as_deref()) {
             (Some(_), Some(_)) => return Err(bad_request("copies and nodes are mutually exclusive")),
             (Some(copies), None) => (Targets::Some(copies), Policy::Copies(copies)),
-            // A dispatcher of an earlier release states no number for a job's local file.
-            (None, None | Some("all")) if is_local_file => {
-                (Targets::Some(needed_copies(1)), Policy::Copies(needed_copies(1)))
-            }
             (None, None | Some("all")) => (Targets::Live, Policy::All),
             (None, Some("majority")) => (Targets::Live, Policy::Majority),
             (None, Some(names)) => {

@@ -13,8 +13,7 @@ use crate::blocking::blocking;
 use crate::engine::flink::application::metrics;
 use crate::state::Host;
 
-/// Responds with 204 if the process has no reporter. It never responds with 404, by which a dispatcher recognizes a node
-/// of an earlier release.
+/// Responds with 204 if the process has no reporter.
 pub(super) async fn report(
     State(host): State<Arc<Host>>,
     Path((job, attempt)): Path<(String, u32)>,

@@ -71,42 +71,9 @@ pub(super) fn describe(
 
 /// Returns the capabilities that this node advertises.
 fn capabilities(node: &NodeRecord, applications: Option<&Installations>) -> Capabilities {
-    let always = [
-        Capability::AUTOSCALING,
-        Capability::TEAMS,
-        Capability::CORDON,
-        Capability::DEPLOYMENTS,
-        Capability::EARLIER_STATE,
-        Capability::ENVIRONMENT,
-        Capability::FILE_MODES,
-        Capability::FILES,
-        Capability::INDEXES,
-        Capability::JAR_LAUNCH,
-        Capability::JVM_OPTIONS,
-        Capability::PACKAGE_CLASSES,
-        Capability::PACKAGE_NOTICES,
-        Capability::PRUNING,
-        Capability::SAMPLES,
-        Capability::REPLACEMENTS,
-        Capability::RESOURCES,
-        Capability::SECRETS,
-        Capability::SPREAD_COPIES,
-        Capability::STANDBY,
-        Capability::START_STATE,
-        Capability::SYSTEM_PROPERTIES,
-    ];
+    let always = [Capability::EARLIER_STATE, Capability::PACKAGE_CLASSES, Capability::SYSTEM_PROPERTIES];
     let flink_client = node.flink_home.is_some().then_some(Capability::FLINK_CLIENT);
-    let dispatching = [
-        Capability::PLACEMENT,
-        Capability::SCHEDULES,
-        Capability::IDENTITIES,
-        Capability::GRAPHS,
-        Capability::YIELDING_STANDBYS,
-        Capability::CALENDAR,
-        Capability::LEDGERS,
-    ]
-    .into_iter()
-    .filter(|_| node.is_dispatcher());
+    let dispatching = node.is_dispatcher().then_some(Capability::LEDGERS);
     let scripts = node
         .flink_home
         .as_ref()
@@ -120,8 +87,6 @@ fn capabilities(node: &NodeRecord, applications: Option<&Installations>) -> Capa
     }
     if applications.is_some_and(Installations::can_hold_jobs) {
         all.insert(Capability::HELD_JOBS);
-    }
-    if applications.is_some_and(Installations::can_run_standbys) {
         all.insert(Capability::STANDBY_JOB_MANAGERS);
     }
     all

@@ -88,7 +88,7 @@ fn note(known: &mut Option<String>, fault: &Fault, text: Option<String>) -> bool
     true
 }
 
-/// An old plugin keeps no job from the node: its jobs run as they did before the node was upgraded.
+/// Reports an old plugin, which keeps new processes of applications from the node. Those that run are not affected.
 async fn check_plugins(host: &Host) -> ! {
     let config = &host.options.host;
     let homes = config.flink_other_homes.iter().map(PathBuf::from).chain([config.flink_home.clone()]);

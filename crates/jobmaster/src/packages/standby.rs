@@ -93,7 +93,7 @@ fn parts_of(store: &PackageStore, op: &str, manifest: &Manifest) -> Result<Vec<P
     Ok(lacking.map(|(index, file)| Part { index, file: file.clone(), path: staging.part(file) }).collect())
 }
 
-/// Runs one round. The coordinator's errors are ignored: its upload may not be open yet, or it is of an earlier release.
+/// Runs one round. The coordinator's errors are ignored: its upload may not be open yet.
 async fn copy_new_bytes(coordinator: &Peer, op: &str, parts: &[Part]) -> Result<(), StoreError> {
     let received = coordinator.received(op).await.unwrap_or_default();
     for Part { index, file, path } in parts {

@@ -1,20 +1,18 @@
 //! Tests that a node receives only the records of its own jobs and packages from the store.
 //!
-//! A node finds its jobs through an index, and learns of package changes through notices. Earlier releases write
-//! neither, so a node must watch all jobs while such a release is registered.
+//! A node finds its jobs through an index, and learns of package changes through notices.
+//! While the indexes are not trusted, it must watch all jobs.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use meta_client::{Kv, TypedKey};
-use records::index::assigned_to;
-use records::keys::{CopyKey, JobAssignedKey, JobCancelKey, JobKey, NodeDrainKey};
-use records::record::{Capabilities, JobSpec, JobState, Placed, RestartStrategy};
+use records::index::{IndexStatus, assigned_to};
+use records::keys::{CopyKey, IndexStatusKey, JobAssignedKey, JobCancelKey, JobKey, NodeDrainKey};
+use records::record::{JobSpec, JobState, Placed, RestartStrategy};
 use records::{JobId, Scope, TxnBuilder, commit};
 use testkit::eventually_async;
 
 use crate::common::flaky::FlakyKv;
-use crate::common::requests::register_as;
 use crate::common::{Cluster, TIMEOUT, TestNode, deploy, deploy_to, fake_main, spec, unit};
 
 /// Starts node `a` behind a store wrapper that records the node's watches and the keys that it receives.
@@ -41,7 +39,7 @@ async fn write(cluster: &Cluster, txn: TxnBuilder) {
     cluster.kv.txn(txn.returning(()).txn().clone()).await.unwrap();
 }
 
-/// Admits a job and places it on `node` as an earlier release does, without an index entry.
+/// Admits a job and places it on `node` without an index entry.
 async fn place_without_entry(cluster: &Cluster, node: &TestNode, spec: JobSpec) -> JobId {
     // The drain keeps the scheduler from placing the job. The write below places it, and ends the drain.
     cluster.drain(&node.name).await;
@@ -85,7 +83,7 @@ async fn a_node_receives_nothing_about_foreign_or_ended_jobs() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_survives_the_loss_of_its_index_entry_and_an_earlier_release_can_cancel_it() {
+async fn a_job_survives_the_loss_of_its_index_entry_and_can_be_cancelled() {
     // The access rules of `security.node-identity` depend on the index entry that this test deletes.
     let cluster = Cluster::without_node_identity().await;
     let a = cluster.node("a").await;
@@ -95,7 +93,7 @@ async fn a_job_survives_the_loss_of_its_index_entry_and_an_earlier_release_can_c
     write(&cluster, TxnBuilder::new().delete(&JobAssignedKey::new(&a.name, &id))).await;
     // The node has seen the deletion once it has run a later job.
     cluster.until_ended(&cluster.admit(spec(&program, fake_main::SUCCEEDS, &[])).await).await;
-    // Cancel the job as an earlier release does, by writing only its cancel key.
+    // Cancel the job by writing only its cancel key.
     cluster.put(&JobCancelKey::new(&id).encode(), r#"{"v":1,"reason":"by metactl"}"#.into()).await;
     let (state, exit, job) = cluster.until_ended(&id).await;
     assert_eq!(state, JobState::Canceled);
@@ -105,14 +103,12 @@ async fn a_job_survives_the_loss_of_its_index_entry_and_an_earlier_release_can_c
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_watches_all_jobs_only_while_an_earlier_release_is_registered() {
-    // The access rules of `security.node-identity` depend on index entries, which an earlier release does not write.
+async fn a_node_watches_all_jobs_only_while_the_indexes_are_untrusted() {
+    // The access rules of `security.node-identity` depend on the index entry that this test leaves out.
     let cluster = Cluster::without_node_identity().await;
     let (kv, a) = recorded_node(&cluster).await;
     let program = deploy(&cluster, &a, "app").await;
-    let lease = cluster.kv.grant(Duration::from_secs(3600)).id;
-    // A dispatcher without capabilities stands in for an earlier release.
-    register_as(&*cluster.kv, "earlier-release", lease, Capabilities::default()).await.unwrap();
+    write(&cluster, TxnBuilder::new().delete(&IndexStatusKey::current())).await;
     // The watch of all jobs covers cancel requests, owners and job records. Its range starts at the cancel requests.
     until_watch_count(&kv, JobCancelKey::PREFIX, 1).await;
     let no_restart =
@@ -120,8 +116,8 @@ async fn a_node_watches_all_jobs_only_while_an_earlier_release_is_registered() {
     let id = place_without_entry(&cluster, &a, no_restart).await;
     cluster.until_running(&id).await;
 
-    // Once that dispatcher is gone, the node watches only its index again. The first such watch was at startup.
-    cluster.kv.revoke(lease);
+    // Once they are trusted, the node watches only its index again. The first such watch was at startup.
+    write(&cluster, TxnBuilder::new().put(&IndexStatusKey::current(), &IndexStatus::default())).await;
     until_watch_count(&kv, &assigned_to("a"), 2).await;
     let later = cluster.admit(spec(&program, fake_main::SUCCEEDS, &[])).await;
     assert_eq!(cluster.until_final_state(&later).await, JobState::Finished);

@@ -6,7 +6,7 @@ use rest_model::WhoAmI;
 
 use super::{Client, rest::parse};
 use crate::{
-    exit::{Failure, NOT_FOUND, UNAVAILABLE},
+    exit::{Failure, UNAVAILABLE},
     store::Store,
 };
 
@@ -23,15 +23,7 @@ impl Client<'_> {
             }
             found => found?,
         };
-        let response = match dispatchers.simple(Method::GET, "/whoami", self.timeout()).await {
-            // An earlier release has no such route, and requires the role admin for every unknown one.
-            Err(failure)
-                if failure.code == NOT_FOUND || failure.to_string().contains("requires the role admin") =>
-            {
-                return Err(Failure::failed("the dispatcher is too old for whoami: upgrade it"));
-            }
-            response => response?,
-        };
+        let response = dispatchers.simple(Method::GET, "/whoami", self.timeout()).await?;
         Ok((response.url().as_str().trim_end_matches("/whoami").to_owned(), parse(response).await?))
     }
 

@@ -6,13 +6,12 @@ use records::{
     JobId, Scope, View,
     deployments::Changed,
     keys::{JobKey, encode_value},
-    record::Capability,
 };
 use reqwest::{Method, RequestBuilder};
 use rest_model::{DeploymentDetails, DeploymentMetrics, DeploymentRequest, Deployments, StateReport};
 use serde::de::DeserializeOwned;
 
-use super::{Client, Dispatchers, find_job, rest::parse};
+use super::{Client, find_job, rest::parse};
 use crate::exit::Failure;
 
 /// A dispatcher makes three requests to a node for a prune, and waits up to five minutes for each.
@@ -29,14 +28,10 @@ pub(super) fn with_query(path: &str, parameters: &Parameters<'_>) -> String {
 }
 
 impl Client<'_> {
-    async fn deploying_dispatchers(self) -> Result<Dispatchers, Failure> {
-        self.upgraded_dispatchers(Capability::DEPLOYMENTS, "deployments and savepoints").await
-    }
-
     /// Sends a request without a body. It is retried on other dispatchers, so a POST needs a request id.
     async fn ask<T: DeserializeOwned>(self, method: Method, path: &str) -> Result<T, Failure> {
         let with_timeout = async |request: RequestBuilder| Ok(request.timeout(self.timeout()));
-        parse(self.deploying_dispatchers().await?.call(method, path, true, with_timeout).await?).await
+        parse(self.dispatchers().await?.call(method, path, true, with_timeout).await?).await
     }
 
     pub async fn deployments(self) -> Result<Deployments, Failure> {
@@ -62,9 +57,9 @@ impl Client<'_> {
         query: &Parameters<'_>,
     ) -> Result<Changed, Failure> {
         let (dispatchers, path) =
-            (self.deploying_dispatchers().await?, with_query(&format!("/deployments/{name}"), query));
+            (self.dispatchers().await?, with_query(&format!("/deployments/{name}"), query));
         let mut body = serde_json::json!(request);
-        // A dispatcher of an earlier release rejects a setting that it does not know, even without a value.
+        // During an upgrade, a dispatcher rejects a setting that it does not know, even without a value.
         body.as_object_mut().into_iter().for_each(|settings| settings.retain(|_, value| !value.is_null()));
         parse(self.send_with_jar(&dispatchers, Method::PUT, &path, &body, jar).await?).await
     }
@@ -102,7 +97,7 @@ impl Client<'_> {
             }
             _ => (Method::POST, with_query("/state/prune", &query)),
         };
-        let dispatchers = self.upgraded_dispatchers(Capability::PRUNING, "listing and pruning state").await?;
+        let dispatchers = self.dispatchers().await?;
         let with_timeout =
             async |request: RequestBuilder| Ok(request.timeout(self.timeout().max(STATE_TIMEOUT)));
         parse(dispatchers.call(method, &path, true, with_timeout).await?).await

@@ -9,7 +9,7 @@ use records::{
 };
 
 use super::{Client, find_job};
-use crate::exit::{FAILED, Failure};
+use crate::exit::Failure;
 
 /// The minimum length of a prefix.
 pub const SHORT_PREFIX: usize = 4;
@@ -38,13 +38,10 @@ impl JobName {
     pub async fn job(&self, client: Client<'_>) -> Result<JobId, Failure> {
         let key = self.0.as_str().parse().ok().map(|job| JobKey { job });
         let scope = key.iter().fold(Scope::run(&self.0), Scope::and_key);
-        match (key, client.load(scope).await) {
-            (Some(key), Ok(view)) if view.created_at(&key)?.is_some() => Ok(key.job),
-            // A dispatcher of an earlier release serves no records, but it does serve a job's output.
-            (Some(key), Err(failure)) if failure.code == FAILED && failure.is_server_specific() => {
-                Ok(key.job)
-            }
-            (_, view) => self.by_trigger_or_prefix(client, &view?, "job", SHORT_PREFIX).await,
+        let view = client.load(scope).await?;
+        match key {
+            Some(key) if view.created_at(&key)?.is_some() => Ok(key.job),
+            _ => self.by_trigger_or_prefix(client, &view, "job", SHORT_PREFIX).await,
         }
     }
 

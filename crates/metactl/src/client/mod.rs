@@ -7,7 +7,6 @@
 mod caller;
 mod changes;
 mod clocks;
-mod compat;
 mod deployments;
 mod jar_stub;
 mod jars;

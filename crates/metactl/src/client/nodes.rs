@@ -9,7 +9,7 @@ use records::{
     jobs::count_load,
     keys::{JobKey, JobOwnerKey, NodeDrainKey, NodeKey, encode_segment},
     nodes,
-    packages::{assign_copies, needed_copies_by_node},
+    packages::needed_copies_by_node,
     record::{Capabilities, Cpus, Enforcement, Node, NodeSeen, Resources, Role},
 };
 use reqwest::Method;
@@ -219,8 +219,6 @@ impl Client<'_> {
         const MIN_PAUSE: Duration = Duration::from_millis(200);
         /// A check reads the records of all packages, so the next one waits this many times as long as that took.
         const REST_FACTOR: u32 = 4;
-        /// The dispatchers assign the others. Those of releases up to 0.5.0 assign none.
-        const ASSIGNED_PER_CHECK: usize = 16;
         let started = Instant::now();
         loop {
             let checked_at = Instant::now();
@@ -235,15 +233,7 @@ impl Client<'_> {
             if started.elapsed() >= timeout {
                 return Ok(None);
             }
-            let pause = MIN_PAUSE.max(checked_at.elapsed() * REST_FACTOR);
-            let is_unassigned =
-                |unit: &&UnitId| assign_copies(&view, unit, false).is_ok_and(|plan| !plan.is_empty());
-            for unit in Vec::from_iter(needed.awaited.iter().filter(is_unassigned).take(ASSIGNED_PER_CHECK)) {
-                // After a failure, the next check finds the package again.
-                let assign = |view: &View| assign_copies(view, unit, false);
-                let _ = self.commit(&Scope::version(unit), "icp list", assign).await;
-            }
-            sleep(pause).await;
+            sleep(MIN_PAUSE.max(checked_at.elapsed() * REST_FACTOR)).await;
         }
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use meta_client::Revisioned;
 use meta_types::{Op, OpReply, RangeReply, RangeRequest, Txn, TxnReply};
-use records::{Reader, record::Capability};
+use records::Reader;
 use reqwest::{Method, RequestBuilder, StatusCode};
 use rest_model::{StoreMembers, StorePages, StoreRanges};
 
@@ -19,28 +19,17 @@ pub enum RawStore {
 }
 
 impl Client<'_> {
-    async fn inspecting_dispatchers(self) -> Result<Dispatchers, Failure> {
-        self.upgraded_dispatchers(Capability::IDENTITIES, "cluster status and doctor without --endpoints")
-            .await
-    }
-
     /// Connects to a replica, or to the dispatchers if the context has no endpoints.
     pub async fn raw_store(self) -> Result<RawStore, Failure> {
         if !self.globals.endpoints.is_empty() {
             return Store::connect(self.globals).await.map(RawStore::Replica);
         }
-        Ok(RawStore::Rest { dispatchers: self.inspecting_dispatchers().await?, timeout: self.timeout() })
+        Ok(RawStore::Rest { dispatchers: self.dispatchers().await?, timeout: self.timeout() })
     }
 
     /// Returns the store's members and alarms as a dispatcher sees them.
     pub async fn store_members(self) -> Result<StoreMembers, Failure> {
-        parse(
-            self.inspecting_dispatchers()
-                .await?
-                .simple(Method::GET, "/records/members", self.timeout())
-                .await?,
-        )
-        .await
+        parse(self.dispatchers().await?.simple(Method::GET, "/records/members", self.timeout()).await?).await
     }
 }
 

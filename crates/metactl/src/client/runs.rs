@@ -9,9 +9,9 @@ use std::{
 use records::{
     JobId, Scope, TriggerId, View,
     history::{Timeline, timeline},
-    jobs::{self, JobView, LaunchSettings},
+    jobs::{self, JobView},
     keys::{JobKey, RunKey, RunOwnerKey, encode_segment},
-    record::{Capability, Job, Phase},
+    record::{Job, Phase},
     runs::{RunState, job_of},
 };
 use reqwest::{
@@ -68,7 +68,7 @@ impl Client<'_> {
         request: &RunRequest,
         jar: Option<&Path>,
     ) -> Result<(Triggered, bool), Failure> {
-        let dispatchers = self.dispatchers_for(request).await?;
+        let dispatchers = self.dispatchers().await?;
         let response = self.send_with_jar(&dispatchers, Method::POST, "/run-async", request, jar).await?;
         let is_replay = response.headers().contains_key(Triggered::REPLAYED);
         Ok((parse(response).await?, is_replay))
@@ -116,28 +116,6 @@ impl Client<'_> {
         upload
             .showing_progress(dispatchers.uploading(upload.sent()).call(method, path, true, with_form))
             .await
-    }
-
-    /// Returns the dispatchers whose release knows everything that the request uses.
-    async fn dispatchers_for(self, request: &RunRequest) -> Result<Dispatchers, Failure> {
-        let (options, configuration) =
-            (&request.options, request.flink_configuration.clone().unwrap_or_default());
-        if !options.files.is_empty() {
-            self.upgraded_dispatchers(Capability::FILES, "files").await
-        } else if options.mode.is_some() {
-            self.upgraded_dispatchers(Capability::DEPLOYMENTS, "Flink applications").await
-        } else if !options.secret_names(&configuration).is_empty() {
-            self.upgraded_dispatchers(Capability::SECRETS, "secrets").await
-        } else if options.needs_resources() || options.priority.is_some() {
-            self.upgraded_dispatchers(Capability::RESOURCES, "resources and priorities").await
-        } else if !options.labels.is_empty() {
-            // Every dispatcher with this capability also has `placement`.
-            self.upgraded_dispatchers(Capability::INDEXES, "labels").await
-        } else if configuration.keys().any(|key| LaunchSettings::is_key(key)) {
-            self.upgraded_dispatchers(Capability::PLACEMENT, "JVM options and environment variables").await
-        } else {
-            self.dispatchers().await
-        }
     }
 
     /// Returns the id of a run's job.

@@ -15,12 +15,8 @@ use super::{
 use crate::exit::Failure;
 
 impl Client<'_> {
-    async fn scheduling_dispatchers(self) -> Result<Dispatchers, Failure> {
-        self.upgraded_dispatchers(Capability::SCHEDULES, "schedules").await
-    }
-
     async fn ask_of_schedules<T: DeserializeOwned>(self, method: Method, path: &str) -> Result<T, Failure> {
-        self.ask_among(&self.scheduling_dispatchers().await?, method, path).await
+        self.ask_among(&self.dispatchers().await?, method, path).await
     }
 
     /// Sends a request without a body. It is retried on other dispatchers, so a POST needs a request id.
@@ -67,7 +63,7 @@ impl Client<'_> {
         query: &Parameters<'_>,
     ) -> Result<ScheduleChanged, Failure> {
         let (dispatchers, path) =
-            (self.scheduling_dispatchers().await?, with_query(&format!("/schedules/{name}"), query));
+            (self.dispatchers().await?, with_query(&format!("/schedules/{name}"), query));
         parse(self.send_with_jar(&dispatchers, Method::PUT, &path, request, jar).await?).await
     }
 
@@ -78,9 +74,9 @@ impl Client<'_> {
         query: &Parameters<'_>,
     ) -> Result<ScheduleChanged, Failure> {
         let dispatchers = match action {
-            // An earlier dispatcher would repeat successes, and its response would look as if there was nothing to run.
+            // A dispatcher of 0.6.0 would repeat successes, and its response would look as if there was nothing to run.
             "backfill" => self.upgraded_dispatchers(Capability::LEDGERS, "backfills").await?,
-            _ => self.scheduling_dispatchers().await?,
+            _ => self.dispatchers().await?,
         };
         self.ask_among(&dispatchers, Method::POST, &with_query(&format!("/schedules/{name}/{action}"), query))
             .await

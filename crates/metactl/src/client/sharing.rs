@@ -1,7 +1,7 @@
 //! Lists and changes quotas and secrets. Every call goes to a dispatcher, because only they have the key for secrets.
 
 use records::keys::encode_segment;
-use records::record::{Capability, Caps};
+use records::record::Caps;
 use reqwest::{Method, RequestBuilder, Response};
 use rest_model::{Quotas, Reencrypted, Secrets};
 
@@ -12,37 +12,37 @@ use crate::exit::Failure;
 const REENCRYPT_TIMEOUTS: u32 = 60;
 
 impl Client<'_> {
-    /// Sends an idempotent request to a dispatcher whose release has the route.
-    async fn call_upgraded(
+    /// Sends an idempotent request to a dispatcher.
+    async fn call_idempotent(
         self,
         method: Method,
         path: &str,
         make: impl Fn(RequestBuilder) -> RequestBuilder,
     ) -> Result<Response, Failure> {
-        let dispatchers = self.upgraded_dispatchers(Capability::SECRETS, "quotas and secrets").await?;
+        let dispatchers = self.dispatchers().await?;
         dispatchers.call(method, path, true, async |request| Ok(make(request.timeout(self.timeout())))).await
     }
 
     /// Returns the quotas, and what counts against them.
     pub async fn quotas(self) -> Result<Quotas, Failure> {
-        parse(self.call_upgraded(Method::GET, "/quotas", |request| request).await?).await
+        parse(self.call_idempotent(Method::GET, "/quotas", |request| request).await?).await
     }
 
     /// Replaces a user's quota.
     pub async fn set_quota(self, user: &str, caps: Caps) -> Result<(), Failure> {
         let path = format!("/quotas/{}", encode_segment(user));
-        self.call_upgraded(Method::PUT, &path, |request| request.json(&caps)).await.map(drop)
+        self.call_idempotent(Method::PUT, &path, |request| request.json(&caps)).await.map(drop)
     }
 
     /// Deletes a user's quota.
     pub async fn delete_quota(self, user: &str) -> Result<(), Failure> {
         let path = format!("/quotas/{}", encode_segment(user));
-        self.call_upgraded(Method::DELETE, &path, |request| request).await.map(drop)
+        self.call_idempotent(Method::DELETE, &path, |request| request).await.map(drop)
     }
 
     /// Returns the secrets, without their values.
     pub async fn secrets(self) -> Result<Secrets, Failure> {
-        parse(self.call_upgraded(Method::GET, "/secrets", |request| request).await?).await
+        parse(self.call_idempotent(Method::GET, "/secrets", |request| request).await?).await
     }
 
     /// Like [`Self::secrets`], from each dispatcher with its URL. They may have different keys.
@@ -51,7 +51,7 @@ impl Client<'_> {
             let response = dispatcher.simple(Method::GET, "/secrets", self.timeout()).await;
             (url, async { parse(response?).await }.await)
         };
-        let dispatchers = self.upgraded_dispatchers(Capability::SECRETS, "secrets").await?;
+        let dispatchers = self.dispatchers().await?;
         Ok(futures_util::future::join_all(dispatchers.each().map(ask)).await)
     }
 
@@ -67,17 +67,17 @@ impl Client<'_> {
         let with_value = |request: RequestBuilder| {
             request.header(reqwest::header::CONTENT_TYPE, "application/octet-stream").body(value.to_vec())
         };
-        self.call_upgraded(Method::PUT, &path, with_value).await.map(drop)
+        self.call_idempotent(Method::PUT, &path, with_value).await.map(drop)
     }
 
     /// Deletes the secret with a valid name.
     pub async fn delete_secret(self, name: &str) -> Result<(), Failure> {
-        self.call_upgraded(Method::DELETE, &format!("/secrets/{name}"), |request| request).await.map(drop)
+        self.call_idempotent(Method::DELETE, &format!("/secrets/{name}"), |request| request).await.map(drop)
     }
 
     /// Encrypts every secret under the newest key.
     pub async fn reencrypt_secrets(self) -> Result<Reencrypted, Failure> {
         let with_timeout = |request: RequestBuilder| request.timeout(self.timeout() * REENCRYPT_TIMEOUTS);
-        parse(self.call_upgraded(Method::POST, "/secret-keys/reencrypt", with_timeout).await?).await
+        parse(self.call_idempotent(Method::POST, "/secret-keys/reencrypt", with_timeout).await?).await
     }
 }

@@ -92,7 +92,7 @@ impl<'a> Client<'a> {
         let mut of_dispatchers = None;
         if globals.reads_through_dispatchers {
             match read(&Source { client, via: Via::Rest(Dispatchers::configured(globals)?) }).await {
-                // An administrator can still read while no dispatcher runs, or while they are of an earlier release.
+                // An administrator can still read while no dispatcher runs.
                 Err(failure) if failure.is_server_specific() && globals.is_one_cluster => {
                     of_dispatchers = Some(failure)
                 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use records::keys::{encode_segment, encode_value};
-use records::record::{Capability, ProviderSettings, RuleSettings, UserRole};
+use records::record::{ProviderSettings, RuleSettings, UserRole};
 use reqwest::{Method, Response};
 use rest_model::{
     Exchange, LoginProgress, LoginProof, LoginRequest, LoginStarted, People, SessionToken, Sessions,
@@ -21,7 +21,7 @@ const PROVIDER_TIME: Duration = Duration::from_secs(45);
 const HISTORY_TIME: Duration = Duration::from_secs(1800);
 
 impl Client<'_> {
-    /// Sends an idempotent request to a dispatcher whose release has the route.
+    /// Sends an idempotent request to a dispatcher.
     async fn call_for_teams(
         self,
         method: Method,
@@ -29,7 +29,7 @@ impl Client<'_> {
         body: Option<serde_json::Value>,
         extra_time: Duration,
     ) -> Result<Response, Failure> {
-        let dispatchers = self.upgraded_dispatchers(Capability::TEAMS, "teams and single sign-on").await?;
+        let dispatchers = self.dispatchers().await?;
         let timeout = self.timeout() + extra_time;
         let make = async |request: reqwest::RequestBuilder| {
             Ok(body.iter().fold(request.timeout(timeout), |it, body| it.json(body)))
@@ -113,7 +113,7 @@ impl Client<'_> {
     }
 
     async fn call_for_people(self, method: Method, path: &str) -> Result<Response, Failure> {
-        let dispatchers = self.upgraded_dispatchers(Capability::IDENTITIES, "the accounts of people").await?;
+        let dispatchers = self.dispatchers().await?;
         dispatchers.simple(method, &format!("/sso/people{path}"), self.timeout()).await
     }
 

@@ -31,13 +31,14 @@ async fn an_upgrade_is_suggested_only_if_every_live_dispatcher_is_too_old() {
             assert!(!error.contains("upgrade"), "{error}");
         }
 
-        // This dispatcher lacks the capability `deployments`.
+        // This dispatcher lacks the capability `ledgers`.
+        let backfill = "schedule backfill nightly --failed";
         register_dispatcher(&store, "old", &[]);
-        user.expect(&format!("{store} deployment list"), exit::UNAVAILABLE, "upgrade one");
+        user.expect(&format!("{store} {backfill}"), exit::UNAVAILABLE, "upgrade one");
 
         // This one has it. If the user's own `--dispatcher` is unreachable, the error suggests the registered address.
-        register_dispatcher(&store, "new", &["deployments"]);
-        let through_closed_port = format!("{store} --dispatcher http://{} deployment list", closed_port());
+        register_dispatcher(&store, "new", &["ledgers"]);
+        let through_closed_port = format!("{store} --dispatcher http://{} {backfill}", closed_port());
         user.expect(&through_closed_port, exit::UNAVAILABLE, "pass --dispatcher http://new.invalid:8081");
     });
     replica.shutdown().await;

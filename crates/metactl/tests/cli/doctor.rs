@@ -132,10 +132,8 @@ async fn the_paged_check_finds_the_same_violations_as_a_full_check() {
     let cluster = TestCluster::start().await;
     // Stop the dispatcher, which would repair the records.
     cluster.shutdown.finish(TIMEOUT).await;
-    // The indexes are checked only if every node supports them and they are marked as verified.
-    let node = cluster
-        .json(r#"put /node/n1 {"v":1,"roles":["jobmaster"],"boot":"b","capabilities":["indexes"]}"#)
-        .await;
+    // The indexes are checked only if they are marked as verified.
+    let node = cluster.json(r#"put /node/n1 {"v":1,"roles":["jobmaster"],"boot":"b"}"#).await;
     cluster.ok(r#"put /job-index-status/v1 {"v":1,"verified":1}"#).await;
     let revision = node["header"]["revision"].as_i64().unwrap();
     let mut random = StdRng::seed_from_u64(1);

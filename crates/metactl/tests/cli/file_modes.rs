@@ -6,8 +6,6 @@ use std::{
     path::Path,
 };
 
-use records::{Scope, TxnBuilder, commit, keys::NodeKey};
-
 use crate::{
     exit,
     test_cluster::{TestCluster, start_with_package, stop_all},
@@ -65,38 +63,16 @@ async fn modes_survive_create_export_import_register_pull_and_repair() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_package_without_modes_keeps_its_digest_and_older_nodes_get_no_package_with_modes() {
+async fn a_package_without_modes_keeps_its_digest() {
     let (cluster, nodes) = start_with_package().await;
     let (root, dir) = (cluster.dir.path(), cluster.dir.path().display());
     write_tools(&root.join("tools"));
-    // `--ignore-modes` stores only the files' contents, as an older release did.
+    // `--ignore-modes` stores only the files' contents.
     cluster.exits_with(&format!("icp create tools:1 {dir}/tools --ignore-modes"), exit::OK).await;
     let before = cluster.json("icp status tools:1").await;
     cluster
         .exits(&format!("icp create tools:1 {dir}/tools"), exit::OK, "was stored without executable bits")
         .await;
     assert_eq!(cluster.json("icp status tools:1").await, before);
-
-    // Make n2 look like a node of an older release, by removing the capabilities from its record.
-    let key = NodeKey { node: "n2".into() };
-    let scope = Scope::nodes();
-    let downgrade = commit(&*cluster.kv, &scope, |view| {
-        let mut node = view.get(&key)?.unwrap();
-        node.value.extra.clear();
-        Ok(TxnBuilder::new().put_leased(&key, &node.value, node.lease).returning(()))
-    });
-    downgrade.await.unwrap();
-    cluster
-        .exits(
-            &format!("icp create tools:2 {dir}/tools --nodes n2"),
-            exit::CONFLICT,
-            "node n2 does not support",
-        )
-        .await;
-    // Without `--nodes`, the create skips n2 with a warning.
-    cluster.exits(&format!("icp create tools:2 {dir}/tools"), exit::OK, "node n2 does not support").await;
-    cluster.exits("icp pull tools:2 --node n2", exit::CONFLICT, "node n2 does not support").await;
-    assert_modes(&cluster, "n1", "2");
-    assert!(!root.join("n2/icp/tools/2").exists());
     stop_all(cluster, nodes).await;
 }

@@ -94,10 +94,8 @@ fn check_tables(store: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lists_are_filtered_limited_and_complete_in_a_pipe() {
     let cluster = TestCluster::start().await;
-    // The records below have no index entries. Registering a node of an earlier release makes the lists ignore the
-    // indexes.
-    write(&*cluster.kv, &[put("/node/old".into(), &json!({ "v": 1, "roles": ["jobmaster"], "boot": "b" }))])
-        .await;
+    // The records below have no index entries. A status that this release cannot read makes the lists ignore the indexes.
+    write(&*cluster.kv, &[put("/job-index-status/v1".into(), &json!({ "v": 99 }))]).await;
     write(&*cluster.kv, &(0..RUNS).flat_map(finished_run).collect::<Vec<_>>()).await;
     let store = cluster.via_store();
     let dispatcher = cluster.via_dispatcher();

@@ -29,7 +29,7 @@ fn add_node(store: &str, name: &str, version: &str) {
     let started = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() * 1000;
     let node = json!({
         "v": 1, "roles": ["jobmaster"], "boot": "b", "node_address": "10.0.0.5:6123", "version": version,
-        "started_at_ms": started, "capabilities": ["environment", "file-modes", "jar-launch", "jvm-options"],
+        "started_at_ms": started, "capabilities": ["checks", "flink-client", "flink-scripts", "port-range"],
     });
     User::new().expect(&format!("{store} put /node/{name} {node}"), exit::OK, "OK");
 }
@@ -56,7 +56,7 @@ async fn a_table_fits_a_terminal_and_is_complete_in_a_pipe() {
         let piped = Session::on_pipe(&format!("COLUMNS=40 {store} node list")).until_line_with("n2");
         let wide = list("TERM=dumb", 200);
         for table in [&piped, &wide] {
-            assert!(table.contains("environment,file-modes,jar-launch,jvm-options"), "{table}");
+            assert!(table.contains("checks,flink-client,flink-scripts,port-range"), "{table}");
             let header_offset = table.find("STATE").unwrap();
             let state_offset = |row: &str| measure_text_width(row.split("alive").next().unwrap());
             let row_offsets: Vec<_> = table.lines().skip(1).map(state_offset).collect();

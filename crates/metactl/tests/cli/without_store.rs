@@ -82,13 +82,17 @@ async fn commands_print_the_same_through_a_dispatcher_as_through_the_store() {
     }
     user.expect(&through_dispatcher("icp list"), exit::OK, "lib:1.0");
 
-    // A dispatcher of an earlier release has no `/records` route, and is skipped. If there is no other, the command uses
+    // A server without the route `/records` is skipped. If there is no other, the command uses
     // the store's endpoints.
-    let older =
+    let foreign =
         Mock::start("404 Not Found", r#"{"errors":["Unable to load requested file /records."]}"#).url();
-    user.expect(&format!("{admin} --dispatcher {older},{url} job list"), exit::OK, &job);
-    user.expect(&format!("{admin} --dispatcher {older} job list"), exit::FAILED, "pass --endpoints instead");
-    user.expect(&format!("{admin} --dispatcher {older} --endpoints {store} job list"), exit::OK, &job);
+    user.expect(&format!("{admin} --dispatcher {foreign},{url} job list"), exit::OK, &job);
+    user.expect(
+        &format!("{admin} --dispatcher {foreign} job list"),
+        exit::FAILED,
+        "pass --endpoints instead",
+    );
+    user.expect(&format!("{admin} --dispatcher {foreign} --endpoints {store} job list"), exit::OK, &job);
     // An unreachable `--dispatcher` is an error, even if a variable names the store.
     user.expect(
         &format!("METACTL_ENDPOINTS={store} {admin} --dispatcher {} job list", closed_port()),

@@ -25,12 +25,11 @@ mod task_managers;
 mod tracker;
 
 pub use crate::jobs::task_manager::MAX_TASK_MANAGERS;
-pub use crate::jobs::task_manager::TASK_MANAGERS_PER_TRANSACTION;
 pub(crate) use graph_slots::FEWER_SLOTS;
 pub use graph_slots::grant_graph_slots;
 pub use location::move_scope;
 pub use ports::{fixed_port, jvm_port};
-pub use replacements::{Readiness, Replacement, has_replacements, replace};
+pub use replacements::{Readiness, Replacement, replace};
 pub use size::size;
 pub(crate) use size::{JOB_MANAGER_RESTARTS, check_count};
 pub use start_failure::start_failure;

@@ -30,7 +30,7 @@ use crate::keys::{DeadTaskManagerKey, JobKey};
 use crate::names::JobId;
 use crate::nodes;
 use crate::plan::{Plan, TxnBuilder};
-use crate::record::{Application, Capability, IndexEntry, Job, JobState, Leaving, TaskManager};
+use crate::record::{Application, IndexEntry, Job, JobState, Leaving, TaskManager};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -44,11 +44,6 @@ impl Job {
             && !is_reactive(&self.spec.configuration)
             && fixed_port(&self.spec.configuration).is_none()
     }
-}
-
-/// False while a process of an earlier release is registered, which would remove a replacement as surplus.
-pub fn has_replacements(view: &View) -> Result<bool, Rejection> {
-    Ok(nodes::live(view)?.iter().all(|(_, node)| node.capabilities().contains(Capability::REPLACEMENTS)))
 }
 
 /// A change of an application's replacements.

@@ -189,12 +189,10 @@ pub fn report_local_state(
 
 /// Selects the records that [`clean_up`] reads.
 pub fn clean_up_scope(id: &JobId) -> Scope {
-    let leader = FlinkLeaderKey { cluster: id.to_string() };
-    Scope::default().and_key(&JobKey::new(id)).and_key(&FlinkApplicationKey::new(id)).and_key(&leader)
+    Scope::default().and_key(&JobKey::new(id)).and_key(&FlinkApplicationKey::new(id))
 }
 
-/// Deletes what is left of an application whose jobs have all ended. Scope: its job's key, its record and, to have it
-/// deleted too, its leader key.
+/// Deletes what is left of an application whose jobs have all ended. Scope: [`clean_up_scope`].
 pub fn clean_up(view: &View, id: &JobId) -> Result<Plan<()>, Rejection> {
     let key = FlinkApplicationKey::new(id);
     if live(view, id)?.is_some() || view.created_at(&key)?.is_none() {
@@ -206,10 +204,7 @@ pub fn clean_up(view: &View, id: &JobId) -> Result<Plan<()>, Rejection> {
         .delete(&key);
     let txn = txn.delete(&SecretKey { name: FlinkApplication::secret_name(id) });
     let txn = txn.delete_prefix(&format!("{}{id}/", FlinkTokenKey::PREFIX));
-    // The lease of a JobManager that was killed would keep its address for as long as `node.outage-timeout`. An absent
-    // key is left out, because a replica of an earlier release denies a dispatcher this write.
-    let leader = FlinkLeaderKey { cluster: id.to_string() };
-    let has_leader = view.knows(&leader) && view.created_at(&leader)?.is_some();
-    let txn = txn.when(has_leader, |txn| txn.delete(&leader));
+    // The lease of a JobManager that was killed would keep its address for as long as `node.outage-timeout`.
+    let txn = txn.delete(&FlinkLeaderKey { cluster: id.to_string() });
     Ok(txn.delete_prefix(&format!("{}{id}/", kinds::FLINK_HA)).returning(()))
 }

@@ -3,13 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::location::{ClosedNodes, Location};
-use super::replacements::{Processes, Replace, Replacement, has_replacements};
+use super::replacements::{Processes, Replacement};
 use crate::jobs::sibling::{Sibling, sibling};
 use crate::keys::{DeploymentKey, FlinkApplicationKey, JobCancelKey, JobKey};
 use crate::names::JobId;
-use crate::nodes::dispatcher_without;
 use crate::parsed::{Changes, mod_revision};
-use crate::record::{Application, Capability, Hold};
+use crate::record::{Application, Hold};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -159,16 +158,7 @@ impl Tracker {
                 members: &members.remove(id).unwrap_or_default(),
             };
             let Some(change) = processes.decide(&closed) else { continue };
-            // A dispatcher of 0.3.0 removes the standby while a TaskManager waits, so the two would undo each other forever.
-            let would_be_removed = change == Replace::AddStandby
-                && processes.members.values().any(|member| member.node.is_none())
-                && dispatcher_without(view, Capability::YIELDING_STANDBYS)?.is_some();
-            if !would_be_removed {
-                due.push((id.clone(), Replacement { before: application.clone(), change }));
-            }
-        }
-        if !due.is_empty() && !has_replacements(view)? {
-            due.retain(|(_, step)| matches!(step.change, Replace::RemoveStandby | Replace::Settle(_)));
+            due.push((id.clone(), Replacement { before: application.clone(), change }));
         }
         Ok(due)
     }

@@ -5,13 +5,13 @@ use meta_client::Stored;
 use super::timers::{Moment, Timers};
 use super::validate::labelled;
 use super::{Tick, ids};
-use crate::keys::{JobKey, NodeKey, RunKey, RunTokenKey};
+use crate::keys::{JobKey, RunKey, RunTokenKey};
 use crate::names::TriggerId;
 use crate::owner_rights::OwnerRights;
 use crate::ownership::{Actor, Owned as _};
 use crate::record::{
-    Capability, Deployment, Generation, Goal, Job, Membership, NextJob, Problem, ProblemKind, RestoreMode,
-    SavedState, StatePolicy,
+    Deployment, Generation, Goal, Job, Membership, NextJob, Problem, ProblemKind, RestoreMode, SavedState,
+    StatePolicy,
 };
 use crate::refusal::{Class, Rejection};
 use crate::runs::Admission;
@@ -60,20 +60,9 @@ impl<'a> Situation<'a> {
             && job.state_policy().is_stateful == record.is_stateful()
     }
 
-    /// Returns the problems that a job's owners have recorded, unless its current one would never withdraw them.
-    pub fn problems_of(&self, job: &Job) -> Vec<Problem> {
-        let mut problems = job.problems();
-        let attempt = job.attempts.last().filter(|_| !problems.is_empty());
-        let node = attempt.and_then(|attempt| self.view.readable(&NodeKey::new(&attempt.owner.node)).ok()?);
-        if node.is_some_and(|node| !node.capabilities().contains(Capability::SAMPLES)) {
-            problems.clear();
-        }
-        problems
-    }
-
     /// Returns the job's stall, if its owner has found one. [`crate::progress::Judge`] defines when a job is stalled.
     pub fn stall_of(&self, job: &Job) -> Option<Problem> {
-        self.problems_of(job).into_iter().find(|problem| problem.kind == ProblemKind::StalledCheckpoints)
+        job.problems().into_iter().find(|problem| problem.kind == ProblemKind::StalledCheckpoints)
     }
 
     /// True if a run has this trigger id, or has had it.

@@ -159,5 +159,5 @@ pub(super) fn not_adoptable(job: &Job) -> Option<String> {
         return Some(format!("it belongs to deployment {}", member.deployment));
     }
     let is_tracked = job.snapshots().interval_ms.is_some() && !job.state.is_terminal();
-    (!is_tracked).then(|| "it is not running on Flink, or its node is of an earlier release".to_owned())
+    (!is_tracked).then(|| "it is not running on Flink".to_owned())
 }

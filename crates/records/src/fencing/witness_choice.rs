@@ -13,14 +13,12 @@ const MAX_WITNESS_BYTES: usize = 1000;
 const DEPARTED_MS: u64 = 600_000;
 
 /// Chooses the witnesses among the registered processes, which are ordered by name. Returns `None` if no dispatcher is
-/// registered, and none if one is of an earlier release: that one would take the jobs for kept ones.
+/// registered.
 pub fn witnesses<'a>(nodes: impl Iterator<Item = &'a Node>) -> Option<Vec<Witness>> {
     let of = |node: &Node| Some(Witness::new(node.witness_id()?.to_owned(), node.rest_url()?));
-    let all: Vec<Option<Witness>> = nodes.filter(|node| node.is_dispatcher()).map(of).collect();
-    if all.is_empty() {
-        return None;
-    }
-    let mut all = all.into_iter().collect::<Option<Vec<_>>>().unwrap_or_default();
+    let mut dispatchers = nodes.filter(|node| node.is_dispatcher()).peekable();
+    dispatchers.peek()?;
+    let mut all = dispatchers.filter_map(of).collect();
     truncate(&mut all);
     Some(all)
 }

@@ -84,7 +84,7 @@ impl Replica {
         Self { rejected_work, ..self }
     }
 
-    /// Sets the settings from the member's status. An earlier release reports only its `quota`, and 0 stands for none.
+    /// Sets the settings from the member's status. The `quota` is a field of its own there, in which 0 stands for none.
     #[must_use]
     pub fn with_settings(self, mut settings: Settings, quota: u64) -> Self {
         if quota > 0 {

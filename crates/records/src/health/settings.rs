@@ -16,7 +16,7 @@ use crate::record::{Node, Settings};
 use crate::refusal::Rejection;
 use crate::view::View;
 
-/// Earlier releases publish only this key, in a field of its own.
+/// A registration has this setting in a field of its own.
 const SINGLE_ENABLE: &str = "jobmanager.jobmaster.single.enable";
 
 struct Process {

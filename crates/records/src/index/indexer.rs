@@ -1,7 +1,6 @@
 //! Finds and repairs the entries that differ from their records, and decides when the indexes can be trusted.
 //!
-//! Only a writer that does not maintain the entries causes a difference: an earlier release, or a manual change. A
-//! check has three parts:
+//! Only data from before the indexes, or a manual change, causes a difference. A check has three parts:
 //!
 //! 1. It examines the records that were written since the previous check. The store filters them by revision.
 //! 2. It examines the entries of live work, after a repair and otherwise once in [`LIVE_EVERY`] checks.
@@ -16,8 +15,8 @@ use meta_types::Revision;
 use meta_types::limits::MAX_TXN_OPS;
 
 use super::entries::RawKey;
-use super::repair::by_subject;
-use super::{Facet, all_maintain_indexes, publish, repair, withdraw};
+use super::repair::{by_subject, withdraw};
+use super::{Facet, publish, repair};
 use crate::keys::{
     IndexStatusKey, JobAssignedKey, JobIndexKey, JobKey, JobLiveKey, RunIndexKey, RunKey, RunLiveKey,
 };
@@ -71,12 +70,10 @@ pub struct Indexer {
 }
 
 impl Indexer {
-    /// Runs one check. It publishes the status if it found nothing to repair and every registered process maintains the
-    /// indexes, so call it again at once after a repair.
+    /// Runs one check. It publishes the status if it found nothing to repair, so call it again at once after a repair.
     pub async fn check(&mut self, kv: &dyn Kv) -> Result<Checked, Failure> {
         let view = View::load(kv, Scope::index_status()).await?;
-        let (status, is_upgraded) =
-            (view.readable(&IndexStatusKey::current())?, all_maintain_indexes(&view)?);
+        let status = view.readable(&IndexStatusKey::current())?;
         // Deleting the status requests a rebuild. A watermark in the future is that of a store that was replaced.
         if (status.is_none() && self.checked.is_trusted) || self.verified > view.revision() {
             *self = Self::default();
@@ -85,20 +82,14 @@ impl Indexer {
             status.as_ref().map(|status| status.verified).filter(|stored| *stored <= view.revision());
         self.verified = self.verified.max(stored.unwrap_or(0));
         self.checked = Checked { is_trusted: status.is_some(), ..Checked::default() };
-        if !is_upgraded {
-            self.withdraw(kv).await?;
-        }
         self.examine_changes(kv, view.revision()).await?;
-        // The counts differ all the time while an earlier release is writing.
-        if is_upgraded {
-            self.examine_surplus(kv).await?;
-        }
+        self.examine_surplus(kv).await?;
         self.unstored += self.checked.examined;
         let is_due = !self.checked.is_trusted || stored.is_none() || self.unstored >= STORE_EVERY;
-        if is_upgraded && is_due && self.checked.repaired == 0 {
+        if is_due && self.checked.repaired == 0 {
             let verified = self.verified;
-            let published = commit(kv, &Scope::index_status(), |view| publish(view, verified)).await?;
-            (self.checked.is_trusted, self.unstored) = (published.result, 0);
+            commit(kv, &Scope::index_status(), |view| publish(view, verified)).await?;
+            (self.checked.is_trusted, self.unstored) = (true, 0);
         }
         Ok(self.checked)
     }

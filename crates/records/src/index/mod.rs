@@ -8,8 +8,9 @@
 //! | `/run-live/<trigger>` | the run is in progress | none |
 //! | `/run-index/<time>/<trigger>` | the run has completed | the run's |
 //!
-//! The entries are a function of the record, and planners write them in the record's transaction. Earlier releases do
-//! not, so an index is complete only while [`IndexStatus`] says so. A reader must skip an entry whose record is gone.
+//! The entries are a function of the record, and planners write them in the record's transaction. Old data and
+//! manual changes may lack them, so an index is complete only while [`IndexStatus`] says so.
+//! A reader must skip an entry whose record is gone.
 //!
 //! A node watches only its own `/job-assigned/` entries. A planner that writes a cancel request for an owned job, or
 //! repairs its records, rewrites the entry to wake the node.
@@ -22,8 +23,8 @@ mod write;
 
 pub(crate) use entries::{Entries, RawKey, Subject, job_entries, run_entries};
 pub use indexer::{Checked, Indexer};
-pub use repair::{publish, repair, withdraw};
-pub use status::{all_maintain_indexes, is_trusted};
+pub use repair::{publish, repair};
+pub use status::is_trusted;
 pub use write::facets;
 
 pub use crate::keys::index::{Facet, NewestFirst, assigned_to};

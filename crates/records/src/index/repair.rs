@@ -2,12 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use meta_client::TypedKey as _;
 use meta_types::Revision;
 
+use super::IndexStatus;
 use super::entries::{RawKey, Subject};
-use super::{IndexStatus, all_maintain_indexes};
-use crate::keys::{IndexStatusKey, NodeKey};
+use crate::keys::IndexStatusKey;
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::IndexEntry;
 use crate::refusal::Rejection;
@@ -57,27 +56,21 @@ pub(super) fn by_subject(keys: &[String]) -> BTreeMap<Subject, BTreeSet<RawKey>>
     subjects
 }
 
-/// Declares the indexes complete, after the caller has checked every record that was written up to `verified`. Returns
-/// false, and writes nothing, while a registered process does not maintain them. Scope: [`crate::Scope::index_status`].
-pub fn publish(view: &View, verified: Revision) -> Result<Plan<bool>, Rejection> {
-    if !all_maintain_indexes(view)? {
-        return Ok(Plan::already(false));
-    }
+/// Declares the indexes complete, after the caller has checked every record that was written up to `verified`.
+/// Scope: [`crate::Scope::index_status`].
+pub fn publish(view: &View, verified: Revision) -> Result<Plan<()>, Rejection> {
     let key = IndexStatusKey::current();
     let stored = if view.is_damaged(&key)? { None } else { view.get(&key)? };
     if stored.as_ref().is_some_and(|stored| stored.verified == verified) {
-        return Ok(Plan::already(true));
+        return Ok(Plan::already(()));
     }
     let status = IndexStatus { verified, extra: stored.map(|stored| stored.value.extra).unwrap_or_default() };
-    let txn = TxnBuilder::new()
-        .if_unchanged_since(view, &key)
-        .if_none_modified_since(NodeKey::PREFIX, view.revision());
-    Ok(txn.put(&key, &status).returning(true))
+    Ok(TxnBuilder::new().if_unchanged_since(view, &key).put(&key, &status).returning(()))
 }
 
 /// Deletes the status, so that readers stop trusting the indexes until they are rebuilt. Returns true if it existed.
 /// Scope: [`crate::Scope::index_status`].
-pub fn withdraw(view: &View) -> Result<Plan<bool>, Rejection> {
+pub(super) fn withdraw(view: &View) -> Result<Plan<bool>, Rejection> {
     let key = IndexStatusKey::current();
     if view.created_at(&key)?.is_none() {
         return Ok(Plan::already(false));

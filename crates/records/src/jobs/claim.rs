@@ -66,7 +66,7 @@ pub fn claim_within(
         );
         return Err(Rejection::new(Class::NotYet, text));
     }
-    // A dispatcher of an earlier release knows no faults. It moves a job that is not claimed.
+    // The fault may be newer than the placement. A dispatcher moves a job that is not claimed.
     if let Some(fault) = server.fault_for(&shape) {
         return Err(Rejection::not_yet(fault));
     }

@@ -81,7 +81,7 @@ pub fn request_savepoint(view: &View, request: &TakeSavepoint) -> Result<Plan<()
     } else if snapshots.pending().is_some() {
         "has a savepoint operation in progress: try again when it has completed".to_owned()
     } else if snapshots.interval_ms.is_none() {
-        "is not running yet, or its node is of an earlier release".to_owned()
+        "is not running yet".to_owned()
     } else {
         return Ok(send(id, &job, action, Some(&request.id), dir.as_deref(), *now_ms).returning(()));
     };

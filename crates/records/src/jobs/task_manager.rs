@@ -16,7 +16,7 @@ use crate::refusal::Rejection;
 pub const MAX_TASK_MANAGERS: usize = 200;
 
 /// The most TaskManagers that one transaction creates, if they have no files.
-pub const TASK_MANAGERS_PER_TRANSACTION: usize = 30;
+const TASK_MANAGERS_PER_TRANSACTION: usize = 30;
 /// The operations that create one TaskManager, besides its pins.
 const OPERATIONS: usize = 4;
 

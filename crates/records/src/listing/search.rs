@@ -9,6 +9,7 @@ use super::page::{Collector, Page};
 use super::query::{Order, Query};
 use super::record_set::{KEYS_PER_READ, RecordSet};
 use crate::index::is_trusted;
+use crate::keys::IndexStatusKey;
 use crate::reader::{RECORDS_PER_READ, Reader, Scan, snapshot_and};
 use crate::view::{Scope, View};
 
@@ -32,7 +33,7 @@ pub async fn page_with_live<R: Reader>(
         (None, Order::Any) if query.filter == Filter::default() => Order::Id,
         (None, order) => order,
     };
-    let scope = if order == Order::Id { Scope::nodes() } else { Scope::index_status() };
+    let scope = if order == Order::Id { Scope::nodes() } else { Scope::nodes().and_all::<IndexStatusKey>() };
     let nodes = View::from(snapshot_and(reader, scope.ranges(), Vec::new()).await?.0);
     let candidates = match order {
         Order::Newest | Order::Any if is_trusted(&nodes)? => {

@@ -78,7 +78,7 @@ fn indexed(snapshot: &Snapshot, kinds: &[Kind], replies: &[RangeReply]) -> Optio
     }
     let mut keys = Vec::new();
     for (kind, replies) in kinds.iter().zip(replies.chunks(3)) {
-        // The status outlives a period in which only an earlier release ran, until a dispatcher notices.
+        // After a write without entries, the status stays until a dispatcher notices.
         if count_at(replies, 1) > count_at(replies, 0) + count_at(replies, 2) {
             return None;
         }

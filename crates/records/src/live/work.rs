@@ -8,7 +8,7 @@ use meta_types::{EventKind, KeyRange, RangeRequest, Txn, TxnReply};
 
 use super::candidates::{JOBS, Key, Kind, RUNS, candidates, sibling};
 use super::status::{RunStatus, is_live_job};
-use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, RunKey, RunOwnerKey, RunTokenKey};
+use crate::keys::{IndexStatusKey, JobCancelKey, JobKey, JobOwnerKey, RunKey, RunOwnerKey, RunTokenKey};
 use crate::plan::Failure;
 use crate::reader::{Reader, read};
 use crate::record::Phase;
@@ -63,7 +63,8 @@ impl LiveWork {
         if self.with_runs {
             partial.extend([RunKey::PREFIX, RunTokenKey::PREFIX].map(KeyRange::prefix));
         }
-        let required = Scope::index_status().and_all::<JobOwnerKey>().and_all::<JobCancelKey>();
+        let required =
+            Scope::nodes().and_all::<IndexStatusKey>().and_all::<JobOwnerKey>().and_all::<JobCancelKey>();
         let mut whole = Vec::new();
         for range in kept.iter().chain(required.ranges()) {
             if !partial.contains(range) && !whole.contains(range) {

@@ -28,8 +28,6 @@ pub fn departures_scope() -> Scope {
 /// 2. A process that shuts down calls [`mark_stopped`] before it revokes its lease. A node without that mark is *lost*:
 ///    it crashed, or it cannot reach the store.
 /// 3. A dispatcher calls [`settle_departures`], after which the record expires.
-///
-/// A process of an earlier release writes no such record, so it is not remembered.
 pub fn departed(view: &View) -> Result<Vec<(String, Stored<NodeSeen>)>, Rejection> {
     let mut departed = Vec::new();
     for (key, seen) in view.all::<NodeSeenKey>()? {
@@ -54,15 +52,9 @@ pub fn mark_stopped(view: &View, me: &NodeRef, now_ms: u64) -> Result<Plan<()>, 
 }
 
 /// Dates the new departures and attaches them to `retention`, a lease of [`DEPARTED_RETENTION`]. Deletes those beyond
-/// [`MAX_DEPARTED`], and the records of names that a process of an earlier release has taken over. Returns true if more
-/// remains than fits into one transaction. Scope: [`departures_scope`].
+/// [`MAX_DEPARTED`]. Returns true if more remains than fits into one transaction. Scope: [`departures_scope`].
 pub fn settle_departures(view: &View, retention: LeaseId, now_ms: u64) -> Result<Plan<bool>, Rejection> {
     let mut changes = Vec::new();
-    for (key, seen) in view.all::<NodeSeenKey>()? {
-        if view.readable(&NodeKey::new(&key.node))?.is_some_and(|node| node.boot != seen.boot) {
-            changes.push(TxnBuilder::new().if_unchanged(&key, &seen).delete(&key));
-        }
-    }
     let mut departed = departed(view)?;
     departed.sort_by_key(|(_, seen)| (seen.stopped, Reverse(seen.left_at_ms.unwrap_or(now_ms))));
     for (rank, (node, seen)) in departed.iter().enumerate() {

@@ -3,7 +3,7 @@
 use super::servers_line;
 use crate::keys::{NodeDrainKey, NodeKey, NodeSeenKey};
 use crate::plan::{Plan, TxnBuilder};
-use crate::record::{Capability, Job, JobRole, NodeDrain, Role};
+use crate::record::{Job, JobRole, NodeDrain, Role};
 use crate::refusal::Rejection;
 use crate::time::{Deadline, Now};
 use crate::view::View;
@@ -62,12 +62,6 @@ fn close(view: &View, node: &str, record: NodeDrain) -> Result<Plan<()>, Rejecti
             let line = servers_line(view)?;
             return Err(Rejection::wrong_state(format!(
                 "node {node} runs no jobs: nothing to drain; {line}"
-            )));
-        }
-        Some(found) if !is_plain && !found.capabilities().contains(Capability::CORDON) => {
-            return Err(Rejection::wrong_state(format!(
-                "node {node} is of an earlier release, and would move its jobs at once: upgrade it, or drain it \
-                 without a deadline"
             )));
         }
         Some(_) => {}

@@ -10,7 +10,7 @@ mod register;
 use meta_client::Stored;
 
 use crate::keys::NodeKey;
-use crate::record::{Capability, Job, Node, NodeRef};
+use crate::record::{Capability, Node, NodeRef};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -71,13 +71,6 @@ pub fn live_servers(view: &View) -> Result<Vec<(NodeRef, Stored<Node>)>, Rejecti
 pub fn dispatcher_without(view: &View, capability: Capability) -> Result<Option<String>, Rejection> {
     let lacks = |node: &Node| node.is_dispatcher() && !node.capabilities().contains(capability);
     Ok(live(view)?.into_iter().find(|(_, node)| lacks(node)).map(|(id, _)| id.node))
-}
-
-/// True if the node of a job's last attempt is registered, and has a capability.
-pub(crate) fn has_capable_owner(view: &View, job: &Job, capability: Capability) -> Result<bool, Rejection> {
-    let Some(attempt) = job.attempts.last() else { return Ok(false) };
-    let node = view.readable(&NodeKey::new(&attempt.owner.node))?;
-    Ok(node.is_some_and(|node| node.capabilities().contains(capability)))
 }
 
 /// True if a node with this name is registered.

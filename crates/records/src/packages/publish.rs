@@ -14,7 +14,7 @@ use crate::keys::{CopyKey, NodeKey, ReqKey, UnitKey, below};
 use crate::names::UnitId;
 use crate::nodes;
 use crate::plan::{Plan, TxnBuilder, put_kept};
-use crate::record::{Capability, Copy, CopyState, Manifest, Policy, ReqOutcome, Unit, UnitOrigin, UnitState};
+use crate::record::{Copy, CopyState, Manifest, Policy, ReqOutcome, Unit, UnitOrigin, UnitState};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -50,9 +50,6 @@ pub fn announce(
     record.manifest = Some(digest.into());
     record.bytes = manifest.bytes();
     record.files = manifest.files.len() as u64;
-    if manifest.has_modes() {
-        record.require(Capability::FILE_MODES);
-    }
     let txn = hold_manifest(view, TxnBuilder::new().if_unchanged(&key, &found), unit, digest, manifest)?;
     Ok(txn.put_unit(view, &key, &record).returning(()))
 }

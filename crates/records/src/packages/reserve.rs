@@ -13,9 +13,7 @@ use crate::names::UnitId;
 use crate::nodes;
 use crate::ownership::Actor;
 use crate::plan::{Plan, TxnBuilder};
-use crate::record::{
-    Capability, Manifest, NameHolder, NodeRef, Policy, Req, ReqOutcome, Unit, UnitOrigin, UnitState,
-};
+use crate::record::{Manifest, NameHolder, NodeRef, Policy, Req, ReqOutcome, Unit, UnitOrigin, UnitState};
 use crate::refusal::{Class, Rejection};
 use crate::view::View;
 
@@ -142,9 +140,6 @@ pub fn reserve_package<'a>(
     }
     nodes::check_alive(view, &request.coordinator)?;
     let mut unit = Unit { extra: actor.stamp(), ..new_unit(request) };
-    if needs_modes(request) {
-        unit.require(Capability::FILE_MODES);
-    }
     let targets = choose_targets(view, request, &unit)?;
     unit.targets.clone_from(&targets);
     unit.set_for_all_nodes(request.targets == Targets::Live);
@@ -157,41 +152,8 @@ pub fn reserve_package<'a>(
         None => txn,
     };
     let txn = remember_request(view, txn, request)?;
-    if records_modes && !supporting_modes(view, targets.clone())?.is_empty() {
-        unit.set_records_modes(true);
-    }
+    unit.set_records_modes(records_modes);
     Ok(txn.put_unit(view, &key, &unit).returning(Reserved::Started { targets }))
-}
-
-fn needs_modes(request: &Reserve) -> bool {
-    request.manifest.as_ref().is_some_and(|(_, manifest)| manifest.has_modes())
-}
-
-/// Those of the nodes `names` that are alive and can store executable bits and empty directories.
-fn supporting_modes(view: &View, mut names: Vec<String>) -> Result<Vec<String>, Rejection> {
-    let mut servers = nodes::live_servers(view)?;
-    servers.retain(|(_, node)| node.capabilities().contains(Capability::FILE_MODES));
-    names.retain(|name| servers.iter().any(|(server, _)| server.node == *name));
-    Ok(names)
-}
-
-/// Narrows the `live` nodes to those that can hold the package. A named target that cannot is an error.
-fn eligible(view: &View, request: &Reserve, live: Vec<String>) -> Result<Vec<String>, Rejection> {
-    if !needs_modes(request) {
-        return Ok(live);
-    }
-    let capable = supporting_modes(view, live.clone())?;
-    let is_required = |node: &String| match &request.targets {
-        Targets::Named(names) => names.contains(node),
-        Targets::Live | Targets::Some(_) => capable.is_empty(),
-    };
-    match live.iter().find(|node| !capable.contains(node) && is_required(node)) {
-        Some(node) => Err(Rejection::wrong_state(format!(
-            "{} has executable files or empty directories, which node {node} does not support: upgrade it",
-            request.unit
-        ))),
-        None => Ok(capable),
-    }
 }
 
 fn new_unit(request: &Reserve) -> Unit {
@@ -323,7 +285,6 @@ fn choose_targets(view: &View, request: &Reserve, unit: &Unit) -> Result<Vec<Str
     if live.is_empty() {
         return Err(no_server_node());
     }
-    let live = eligible(view, request, live)?;
     match &request.targets {
         Targets::Live => Ok(sorted(live)),
         Targets::Named(names) => {

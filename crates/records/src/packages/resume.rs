@@ -13,7 +13,7 @@ use crate::names::UnitId;
 use crate::nodes;
 use crate::plan::Plan;
 use crate::rank::rank;
-use crate::record::{Capability, NodeRef, Unit, UnitOrigin, UnitState};
+use crate::record::{NodeRef, Unit, UnitOrigin, UnitState};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -82,12 +82,7 @@ pub fn resume(view: &View, unit: &UnitId, op: &str, me: &NodeRef) -> Result<Plan
 /// computes the same result, before and after the coordinator is lost. Scope: [`crate::Scope::nodes`].
 pub fn standby(view: &View, found: &Unit) -> Result<Option<String>, Rejection> {
     let mut servers = nodes::live_servers(view)?;
-    // A node that lacks this capability is of an earlier release, which cannot resume either.
-    servers.retain(|(id, node)| {
-        node.capabilities().contains(Capability::FILE_MODES)
-            && id.node != found.coordinator.node
-            && found.targets.contains(&id.node)
-    });
+    servers.retain(|(id, _)| id.node != found.coordinator.node && found.targets.contains(&id.node));
     let best = servers
         .into_iter()
         .min_by_key(|(id, node)| (node.disk_problem().is_some(), rank(&found.op, &id.node)));

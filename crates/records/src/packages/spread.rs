@@ -23,7 +23,7 @@ use crate::names::UnitId;
 use crate::nodes;
 use crate::parsed::mod_revision;
 use crate::rank::rank;
-use crate::record::{Capabilities, Capability, Node, Policy, Unit, UnitOrigin};
+use crate::record::{Node, Policy, Unit, UnitOrigin};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -92,7 +92,6 @@ struct Site {
     /// The revision of its drain request. A cordon is none.
     drained_at: Option<Revision>,
     is_full: bool,
-    capabilities: Capabilities,
 }
 
 impl Site {
@@ -106,7 +105,6 @@ impl Site {
             is_leaving: node.stopping || is_closed,
             drained_at: is_drained.then(|| mod_revision(view, &NodeDrainKey { node: name.into() })),
             is_full: node.disk_problem().is_some(),
-            capabilities: node.capabilities(),
         })
     }
 }
@@ -143,7 +141,7 @@ impl Sites {
     }
 
     /// Returns the nodes, best first, that bring `holders` as close to the goal as the cluster allows. They are live, have
-    /// disk space, can store the package, and pass `is_candidate`. Every process computes the same result.
+    /// disk space, and pass `is_candidate`. Every process computes the same result.
     pub(super) fn additions<'a>(
         &'a self,
         package: &'a Unit,
@@ -153,11 +151,10 @@ impl Sites {
     ) -> impl Iterator<Item = &'a str> {
         let mut held = Spread::new(goal);
         holders.iter().for_each(|node| held.add(self.0.get(*node)));
-        let requirements = package.requirements();
         let mut candidates = Vec::new();
         for (node, site) in &self.0 {
-            let is_suitable = !site.is_full && site.capabilities.covers(&requirements);
-            if held.gain(site) > 0 && is_suitable && !holders.contains(&node.as_str()) && is_candidate(node) {
+            if held.gain(site) > 0 && !site.is_full && !holders.contains(&node.as_str()) && is_candidate(node)
+            {
                 candidates.push((node.as_str(), site));
             }
         }
@@ -165,15 +162,7 @@ impl Sites {
             candidates.retain(|(_, site)| held.gain(site) > 0);
             let best = (0..candidates.len()).min_by_key(|index| {
                 let (node, site) = candidates[*index];
-                // A node of an earlier release has another rule, and may not notice that it was chosen as a substitute.
-                let is_older = !site.capabilities.contains(Capability::SPREAD_COPIES);
-                (
-                    Reverse(held.gain(site)),
-                    site.is_leaving,
-                    is_older,
-                    held.neighbours(site),
-                    rank(&package.op, node),
-                )
+                (Reverse(held.gain(site)), site.is_leaving, held.neighbours(site), rank(&package.op, node))
             })?;
             let (node, site) = candidates.swap_remove(best);
             held.add(Some(site));

@@ -12,7 +12,7 @@ use meta_types::controls::{Control, active};
 use super::code::identify;
 use super::hold::first_request;
 use super::request::differing_fields;
-use crate::keys::{JobKey, NodeKey, PinKey, RunKey, RunOwnerKey, RunTokenKey, UnitKey};
+use crate::keys::{JobKey, NodeKey, PinKey, RunKey, RunOwnerKey, RunTokenKey};
 use crate::names::{JobId, TriggerId};
 use crate::ownership::Actor;
 use crate::packages::{are_same_packages, guard_ready, resembles_deployment};
@@ -53,7 +53,7 @@ pub struct Admission {
     pub actor: Actor,
     /// The user who triggered or backfilled a schedule's run. Rights and ownership stay those of `actor`. Defaults to none.
     pub started_by: Option<String>,
-    /// The capabilities that the job requires beyond those of its packages and its configuration. Defaults to none.
+    /// The capabilities that the job requires beyond those of its configuration. Defaults to none.
     pub requires: Capabilities,
     /// The job's id: the request's, or 128 random bits.
     pub job: JobId,
@@ -347,7 +347,6 @@ pub(crate) fn new_job(view: &View, request: &Admission) -> Result<Job, Rejection
     job.set_scaling(request.scaling.clone());
     job.set_failed_on(request.failed_on.clone());
     job.require(request.requires.clone());
-    job.require(package_requirements(view, &job)?);
     Ok(job)
 }
 
@@ -380,16 +379,6 @@ fn pin_packages(view: &View, mut txn: TxnBuilder, request: &Admission) -> Result
         txn = txn.put(&PinKey::new(&package.unit, &request.job), &pin);
     }
     Ok(txn)
-}
-
-fn package_requirements(view: &View, job: &Job) -> Result<Capabilities, Rejection> {
-    let mut required = Capabilities::default();
-    for package in job.packages() {
-        if let Some(unit) = view.get(&UnitKey::new(&package.unit))? {
-            required.merge(unit.requirements());
-        }
-    }
-    Ok(required)
 }
 
 fn new_run(request: &Admission) -> Run {

@@ -4,14 +4,14 @@ use meta_types::Revision;
 
 use super::graph::slots;
 use super::proposal::Proposal;
+use crate::applications;
 use crate::jobs::{Restart, update};
 use crate::keys::JobKey;
 use crate::names::JobId;
 use crate::plan::{Plan, TxnBuilder};
-use crate::record::{Capability, Job, JobScaling, JobState, RescaleRequest, ScalingDecision, keep_last};
+use crate::record::{Job, JobScaling, JobState, RescaleRequest, ScalingDecision, keep_last};
 use crate::refusal::Rejection;
 use crate::view::View;
-use crate::{applications, nodes};
 
 /// The job's record is rewritten often, so it keeps only what its deployment may not have copied yet.
 const DECISIONS_IN_JOB: usize = 3;
@@ -30,7 +30,7 @@ pub fn obstacle(job: &Job) -> Option<String> {
     }
 }
 
-/// Stores a user's request, which replaces an earlier one that has no decision yet. The scope includes the nodes.
+/// Stores a user's request, which replaces an earlier one that has no decision yet.
 pub fn request_rescale(view: &View, id: &JobId, request: &RescaleRequest) -> Result<Plan<()>, Rejection> {
     let job = view.get(&JobKey::new(id))?.filter(|job| !job.state.is_terminal());
     let job = job.ok_or_else(|| Rejection::wrong_state(format!("job {id} has ended")))?;
@@ -39,10 +39,6 @@ pub fn request_rescale(view: &View, id: &JobId, request: &RescaleRequest) -> Res
         return refusal(&reason);
     } else if job.is_application() && !job.spec.has_adaptive_scheduler() {
         return refusal("set jobmanager.scheduler to adaptive in its run, or change the run's parallelism");
-    } else if let Some(name) = nodes::dispatcher_without(view, Capability::AUTOSCALING)? {
-        return refusal(&format!("dispatcher {name} is of an earlier release"));
-    } else if !nodes::has_capable_owner(view, &job, Capability::AUTOSCALING)? {
-        return refusal("its node is of an earlier release, or has just been lost");
     }
     job.application().iter().try_for_each(|it| applications::check_count(it, request.parallelism))?;
     let mut record = job.value.clone();

@@ -22,8 +22,6 @@ pub(super) const MAX_ACTIVE_IN_BACKFILL: u32 = 40;
 const DEFAULT_ACTIVE_IN_BACKFILL: u32 = 10;
 /// The interval at which an obstacle is checked again.
 const RECHECK_MS: u64 = 1_000;
-/// The same for a schedule that may not be rewound yet.
-const RECHECK_REWIND_MS: u64 = 10_000;
 
 /// The inputs of a step besides the view.
 #[derive(Debug, Clone)]
@@ -34,14 +32,12 @@ pub struct Advance {
     pub job: JobId,
     /// Why the cluster admits no run of this schedule now. Defaults to `None`.
     pub obstacle: Option<String>,
-    /// False while a dispatcher of an earlier release may advance the schedule again by its own clock. Defaults to true.
-    pub may_rewind: bool,
 }
 
 impl Advance {
     /// Creates the inputs, without an obstacle.
     pub fn new(tick: Tick, job: JobId) -> Self {
-        Self { tick, job, obstacle: None, may_rewind: true }
+        Self { tick, job, obstacle: None }
     }
 }
 
@@ -164,9 +160,7 @@ pub fn advance(view: &View, key: &ScheduleKey, request: &Advance) -> Result<Plan
     let mut step = Step { view, name: &key.name, request, table, record, entries: Vec::new() };
     step.record.conclude(view)?;
     step.entries.extend(step.record.undo_rewind(&step.table, request.tick.now_ms));
-    if request.may_rewind {
-        step.record.rewind(&step.table, request.tick.now_ms);
-    }
+    step.record.rewind(&step.table, request.tick.now_ms);
     step.limit_catch_up(&stored);
     // After a catch-up the first due time is another, which the scope lacks.
     let txn = if step.entries.is_empty() { step.start()? } else { TxnBuilder::new() };
@@ -175,7 +169,6 @@ pub fn advance(view: &View, key: &ScheduleKey, request: &Advance) -> Result<Plan
     let now_ms = request.tick.now_ms;
     let due_ms = match record.next_due() {
         _ if record.obstacle.is_some() => Some(now_ms + RECHECK_MS),
-        _ if !request.may_rewind => Some(now_ms + RECHECK_REWIND_MS),
         Some(next_ms) if next_ms <= now_ms => table.after(now_ms),
         next_ms => next_ms,
     };

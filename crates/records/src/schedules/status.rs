@@ -174,7 +174,7 @@ impl Schedule {
     pub fn problem(&self, name: &str, now_ms: u64) -> Option<String> {
         if !self.paused && self.timetable().is_ok_and(|table| self.is_ahead(&table, now_ms)) {
             return Some(format!(
-                "a clock that was ahead has advanced it: upgrade all dispatchers, or run metactl schedule resume {name}"
+                "a clock that was ahead has advanced it: run metactl schedule resume {name}"
             ));
         }
         let stall = self.stall.as_ref().map(|it| format!("run {} cannot start: {}", it.trigger, it.reason));

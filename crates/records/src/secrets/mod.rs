@@ -202,8 +202,8 @@ pub(crate) fn resolve(
     job: &Job,
     cipher: &dyn Cipher,
 ) -> Result<BTreeMap<String, Vec<u8>>, String> {
-    let grant = grant_of(view, id, job)
-        .ok_or("the run has no readable grant for its secrets: submit it to an upgraded dispatcher")?;
+    let grant =
+        grant_of(view, id, job).ok_or("the run has no readable grant for its secrets: submit it again")?;
     let mut values = BTreeMap::new();
     for name in &grant.names {
         let secret = view

@@ -110,7 +110,7 @@ async fn a_token_loses_its_long_failure_text_but_keeps_its_lease() {
 
 #[tokio::test]
 async fn records_without_index_entries_expire_unless_the_cluster_is_frozen() {
-    let cluster = Indexed { as_older_release: true, ..Indexed::new() };
+    let cluster = Indexed { omits_entries: true, ..Indexed::new() };
     cluster.finish(1);
     // A restore from a snapshot writes this marker. It freezes the cluster until an operator has reviewed the records.
     cluster.apply(Op::put_leased("/cluster-frozen/1", "{}", NO_LEASE));

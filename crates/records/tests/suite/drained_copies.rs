@@ -1,9 +1,9 @@
 //! Tests that packages gain copies when nodes are drained or join, and what a drain waits for. A *cordon* only
 //! closes a node to new jobs. A *drain* also moves its jobs and its copies of packages to other nodes.
 
-use records::keys::{NodeDrainKey, NodeKey, UnitKey};
+use records::keys::{NodeDrainKey, UnitKey};
 use records::packages::{self, NeededCopies, Remove, Reserve, Targets, needed_copies_by_node, substitutes};
-use records::record::{Capability, PackageRef, Policy, UnitOrigin};
+use records::record::{PackageRef, Policy, UnitOrigin};
 use records::{UnitId, nodes};
 
 use crate::world::{
@@ -69,10 +69,6 @@ fn a_drain_waits_until_another_node_has_the_copy_and_a_cordon_moves_none() {
     let (a, b, _c) = (world.server("a"), world.server("b"), world.server("c"));
     let request = only_on(&a);
     create(&world, &request, &[&a]);
-    // A cordon is rejected for a node that does not advertise support for it.
-    let mut record = world.view().get(&NodeKey::new(&a.me.node)).unwrap().unwrap().value;
-    record.advertise(Capability::CORDON);
-    world.must(|view| nodes::update(view, &a.me, &record));
     world.must(|view| nodes::cordon(view, "a", NOW_MS));
     assert_eq!(assigned(&world, &request.unit), NO_NODES);
     assert_eq!(needed(&world, "a"), NeededCopies::default());

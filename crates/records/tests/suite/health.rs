@@ -11,7 +11,7 @@ use records::record::{NodeSeen, Role};
 use records::{Class, TxnBuilder};
 use serde_json::json;
 
-use crate::world::{FullChecks, Proc, World, node};
+use crate::world::{FullChecks, Proc, World};
 
 fn stop_at_ms(world: &World, proc: &Proc, now_ms: u64) {
     world.must(|view| nodes::mark_stopped(view, &proc.me, now_ms));
@@ -84,28 +84,6 @@ fn a_departed_node_is_remembered_until_it_expires_returns_or_is_forgotten() {
     assert!(world.must(|view| nodes::forget(view, "a")));
     assert!(!world.must(|view| nodes::forget(view, "a")));
     // Revoking the retention lease expires the remembered departures.
-    world.kill(&keeper);
-    assert_eq!(departed(&world), [lost("keeper", None)]);
-}
-
-#[test]
-fn a_process_of_an_earlier_release_is_not_mistaken_for_its_predecessor() {
-    let world = World::default();
-    let (first, keeper) = (world.server("a"), world.server("keeper"));
-    world.kill(&first);
-    // A process of an earlier release takes the name `a`. It writes only its registration, so the record of the lost
-    // predecessor is stale, and must be deleted.
-    let (key, old_release_record) = (NodeKey::new(&"a".into()), node(&[Role::Jobmaster], 1, "released"));
-    world
-        .commit(
-            TxnBuilder::new()
-                .if_absent(&key)
-                .put_leased(&key, &old_release_record, keeper.lease)
-                .returning(()),
-        )
-        .unwrap();
-    world.must(|view| nodes::settle_departures(view, keeper.lease, 1));
-    // The new process shares the lease of `keeper`, so both leave now. A stale record would list `a` as lost again.
     world.kill(&keeper);
     assert_eq!(departed(&world), [lost("keeper", None)]);
 }

@@ -7,7 +7,7 @@ use meta_types::{LeaseId, Op, Txn};
 use records::index::{Checked, Indexer, is_trusted};
 use records::jobs::{self, Cancel, Ending};
 use records::nodes::{Register, register};
-use records::record::{Capability, Exit, JobState, PackageRef, Role};
+use records::record::{Exit, JobState, PackageRef, Role};
 use records::runs::{self, Advance};
 use records::{Plan, Rejection, View, invariants};
 
@@ -22,21 +22,20 @@ pub struct Indexed {
     pub retention: LeaseId,
     /// The retention lease of tokens.
     pub token_retention: LeaseId,
-    /// True to write as an older release does, by dropping the index entries from each transaction.
-    pub as_older_release: bool,
+    /// True to drop the index entries from each transaction.
+    pub omits_entries: bool,
 }
 
 impl Indexed {
     pub fn new() -> Self {
         let world = World::default();
         let lease = || world.kv.grant(Duration::from_secs(3600)).id;
-        let mut node = node(&[Role::Dispatcher, Role::Jobmaster], DEFAULT_SLOTS, "h");
-        node.advertise(Capability::INDEXES);
+        let node = node(&[Role::Dispatcher, Role::Jobmaster], DEFAULT_SLOTS, "h");
         let request = Register { name: "h".into(), node, lease: lease() };
         let host = Proc { me: world.must(|view| register(view, &request)), lease: request.lease };
         let package = world.package("p:1", &host, "x");
         let (retention, token_retention) = (lease(), lease());
-        Self { world, host, package, retention, token_retention, as_older_release: false }
+        Self { world, host, package, retention, token_retention, omits_entries: false }
     }
 
     /// Commits a plan without checking the invariants, which is slow with many records.
@@ -47,8 +46,8 @@ impl Indexed {
             prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
         };
         txn.success.retain(|op| match op {
-            Op::Put(put) => !(self.as_older_release && is_entry(&put.key)),
-            Op::DeleteRange(delete) => !(self.as_older_release && is_entry(&delete.range.key)),
+            Op::Put(put) => !(self.omits_entries && is_entry(&put.key)),
+            Op::DeleteRange(delete) => !(self.omits_entries && is_entry(&delete.range.key)),
             Op::Range(_) | Op::Txn(_) => true,
         });
         assert!(self.world.kv.apply_txn(&txn).unwrap().value.succeeded);

@@ -1,5 +1,5 @@
-//! Tests the indexer, which repairs the job and run indexes after an upgrade, after writes by an older release, and
-//! after entries are lost. Readers *trust* the indexes only once the indexer has verified them. Invariant I19 says that
+//! Tests the indexer, which repairs the job and run indexes of old data, after manual writes, and after entries are
+//! lost. Readers *trust* the indexes only once the indexer has verified them. Invariant I19 says that
 //! trusted indexes match the records.
 
 use meta_client::record::from_bytes;
@@ -31,21 +31,17 @@ async fn trusted() -> (Indexed, Indexer) {
 }
 
 #[tokio::test]
-async fn old_records_are_indexed_and_trusted_once_the_last_process_of_an_older_release_has_left() {
+async fn old_records_are_indexed_and_trusted_once_a_check_finds_nothing_to_repair() {
     let (mut cluster, mut indexer) = (Indexed::new(), Indexer::default());
-    // A process from `World` does not advertise the capability `INDEXES`, so it counts as one of an older release.
-    let old_process = cluster.world.dispatcher("old");
-    cluster.as_older_release = true;
+    cluster.omits_entries = true;
     // The indexer examines 64 keys at a time, so this takes more than one batch.
     (1..=70).for_each(|number| cluster.finish(number));
     cluster.admit(71);
     assert_eq!(cluster.check(&mut indexer).await.repaired, 2 * 71, "each run and each job");
-    assert!(!cluster.check(&mut indexer).await.is_trusted);
     assert!(cluster.keys(STATUS).is_empty());
 
-    // The older release writes once more before it leaves, so the next check has an entry to repair.
+    // After one more write, the next check has an entry to repair.
     cluster.place(71);
-    cluster.world.kill(&old_process);
     assert!(
         !cluster.check(&mut indexer).await.is_trusted,
         "a check that repairs entries does not establish trust"
@@ -61,24 +57,9 @@ async fn old_records_are_indexed_and_trusted_once_the_last_process_of_an_older_r
 }
 
 #[tokio::test]
-async fn a_process_of_an_older_release_makes_the_indexes_untrusted() {
-    let (cluster, mut indexer) = trusted().await;
-    // A plan to mark the indexes as trusted fails if a process of an older release registers first.
-    let verified_revision = 1;
-    let planned = index::publish(&cluster.world.view(), verified_revision).unwrap();
-    let old_process = cluster.world.server("old");
-    assert_eq!(cluster.world.commit(planned), None);
-    assert!(!cluster.check(&mut indexer).await.is_trusted);
-    cluster.world.kill(&old_process);
-    assert!(!cluster.is_trusted(), "the status is gone");
-    cluster.check(&mut indexer).await;
-    cluster.assert_consistent();
-}
-
-#[tokio::test]
 async fn a_new_indexer_repairs_the_writes_of_an_unregistered_process_since_the_watermark() {
     let (mut cluster, _) = trusted().await;
-    cluster.as_older_release = true;
+    cluster.omits_entries = true;
     cluster.cancel(2);
     cluster.admit(3);
     let delete = Delete { trigger: trigger("t1"), token_retention: 0, job_retention: 0, now_ms: 0 };
@@ -99,7 +80,7 @@ async fn a_new_indexer_repairs_the_writes_of_an_unregistered_process_since_the_w
 #[tokio::test]
 async fn many_missing_entries_make_the_indexes_untrusted_until_they_are_repaired() {
     let (mut cluster, mut indexer) = trusted().await;
-    cluster.as_older_release = true;
+    cluster.omits_entries = true;
     // 60 runs and their jobs need 120 repairs. More than 100 in one check withdraw the trust.
     (10..70).for_each(|number| cluster.admit(number));
     assert!(!cluster.check(&mut indexer).await.is_trusted);
@@ -167,7 +148,7 @@ async fn an_unreadable_record_is_examined_once_and_does_not_prevent_trust() {
 async fn a_watermark_beyond_the_revision_of_a_restored_store_is_ignored() {
     let (mut cluster, _) = trusted().await;
     cluster.apply(Op::put_leased(STATUS, r#"{"v":1,"verified":1000000}"#, NO_LEASE));
-    cluster.as_older_release = true;
+    cluster.omits_entries = true;
     cluster.cancel(2);
     cluster.check(&mut Indexer::default()).await;
     cluster.assert_consistent();
@@ -176,7 +157,7 @@ async fn a_watermark_beyond_the_revision_of_a_restored_store_is_ignored() {
 #[test]
 fn a_repair_conflicts_with_a_write_of_its_record() {
     let mut cluster = Indexed::new();
-    cluster.as_older_release = true;
+    cluster.omits_entries = true;
     cluster.admit(1);
     let keys = cluster.keys("/job/");
     let planned = index::repair(&cluster.world.view(), &keys).unwrap();

@@ -21,7 +21,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Returns a cluster whose indexes are untrusted, because its processes do not advertise the capability `INDEXES`.
+    /// Returns a cluster whose indexes are untrusted, because they have no status.
     fn new() -> Self {
         let world = World::default();
         let (node, dispatcher) = (world.server("a"), world.dispatcher("d"));
@@ -29,15 +29,13 @@ impl Cluster {
         Self { world, dispatcher, package }
     }
 
-    /// Writes without checking the invariants, as an operator or an earlier release does.
+    /// Writes without checking the invariants, as an operator does.
     fn write(&self, op: Op) {
         self.world.kv.apply_txn(&Txn { success: vec![op], ..Txn::default() }).unwrap();
     }
 
-    /// Removes the processes that lack the capability `INDEXES`, and marks the indexes as verified.
+    /// Marks the indexes as verified.
     fn trust_index(&self) {
-        self.world.kill(&self.dispatcher);
-        self.write(Op::delete("/node/a"));
         self.write(Op::put_leased("/job-index-status/v1", r#"{"v":1,"verified":1}"#, NO_LEASE));
     }
 

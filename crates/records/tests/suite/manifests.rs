@@ -100,11 +100,11 @@ fn a_create_of_the_same_content_and_the_collection_exclude_each_other() {
 #[test]
 fn the_stored_records_of_a_package_with_modes_are_read() {
     use meta_client::record::from_bytes;
-    use records::record::{Capability, Unit};
+    use records::record::Unit;
 
     let manifest: Manifest = from_bytes(include_bytes!("../../testdata/manifest-with-modes.json")).unwrap();
     assert!(manifest.has_modes() && manifest.files[0].executable && !manifest.files[1].executable);
     assert_eq!(manifest.directories(), ["var/log"]);
     let unit: Unit = from_bytes(include_bytes!("../../testdata/package-with-modes.json")).unwrap();
-    assert!(unit.records_modes() && unit.requirements().contains(Capability::FILE_MODES));
+    assert!(unit.records_modes());
 }

@@ -51,7 +51,7 @@ fn reported(world: &World, observed: &Observed) -> Vec<String> {
 #[test]
 fn the_minority_is_named_even_if_its_value_is_in_effect() {
     let (world, observed) = (World::default(), Observed::default());
-    // This node is of an earlier release, and reports no settings.
+    // This node reports no settings.
     world.server("released");
     start(&world, "a", &[DAY]);
     assert_eq!(reported(&world, &observed), Vec::<String>::new());
@@ -85,9 +85,9 @@ fn a_process_that_has_left_is_named_only_while_its_value_is_in_effect() {
     assert_eq!(reported(&world, &observed), Vec::<String>::new());
 }
 
-/// Older releases publish no settings, except a replica's store quota and a dispatcher's `single_enable`.
+/// These two settings are published in fields of their own.
 #[test]
-fn older_releases_are_compared_by_store_quota_and_single_enable() {
+fn processes_are_also_compared_by_store_quota_and_single_enable() {
     let (world, mut observed) = (World::default(), Observed::default());
     // A quota of 0 means that the replica has not reported one.
     let is_voter = true;

@@ -153,7 +153,7 @@ impl Sim {
             sim.boot(name);
         }
         // Mark the indexes as trusted, so that the invariants also compare their entries with the records.
-        assert!(sim.world.must(|view| records::index::publish(view, view.revision())));
+        sim.world.must(|view| records::index::publish(view, view.revision()));
         sim
     }
 
@@ -199,8 +199,7 @@ impl Sim {
         let lease = self.world.kv.grant(TTL).id;
         let roles: &[Role] = if SERVERS.contains(&name) { &[Role::Jobmaster] } else { &[Role::Dispatcher] };
         let slots = 3;
-        let mut node = node(roles, slots, &format!("{name}-{lease}"));
-        node.advertise(records::record::Capability::INDEXES);
+        let node = node(roles, slots, &format!("{name}-{lease}"));
         let request = Register { name: name.into(), node, lease };
         match register(&self.world.view(), &request) {
             Ok(plan) => {

@@ -297,6 +297,11 @@ impl World {
     }
 }
 
+/// Returns a stored record without the endless restart delay with which releases up to 0.6.0 held a job.
+pub fn without_hold(stored: &str) -> String {
+    stored.trim_end().replace(r#""pause_ms":9007199254740990,"#, "")
+}
+
 /// Returns a node record. Its work directory is the part of `boot` before the first hyphen.
 pub fn node(roles: &[Role], slots: u32, boot: &str) -> Node {
     Node {

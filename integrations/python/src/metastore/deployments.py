@@ -127,8 +127,6 @@ class AsyncDeployments:
             found = next((row for row in deployment.generations if row.number == generation), None)
             if found is None:
                 raise NotFoundError(f"{subject} does not exist, or is no longer retained", "NOT_FOUND")
-            if found.outcome is None:
-                raise ConflictError("the dispatcher is of an earlier release, and cannot be waited on", "WRONG_STATE")
             result, message = found.outcome.result, f"deployment {name} is {deployment.status}: {found.outcome.message}"
             if result != "pending":
                 self._applied.pop(name, None)

@@ -13,7 +13,7 @@ use std::time::Duration;
 use meta_client::{Commit, Kv, commit};
 use meta_types::{LeaseId, Revision, Txn};
 use records::nodes::{Register, register};
-use records::record::{Capability, Node, NodeRef, Role};
+use records::record::{Node, NodeRef, Role};
 use records::{Failure, Plan, Rejection, Scope, View, commit as plan_and_commit};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -122,7 +122,7 @@ impl Process {
     }
 
     fn node_record(&self, client: &mut Client) -> Node {
-        let mut node = Node {
+        Node {
             roles: vec![self.role],
             rest_address: None,
             node_address: None,
@@ -137,9 +137,7 @@ impl Process {
             flink_home: None,
             stopping: false,
             extra: Default::default(),
-        };
-        node.advertise(Capability::INDEXES);
-        node
+        }
     }
 }
 

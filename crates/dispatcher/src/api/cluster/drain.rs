@@ -23,7 +23,7 @@ use crate::state::AppState;
         ("deadline" = Option<String>, Query, description = "How long batch jobs may stay in order to finish, such as 30m")),
     responses((status = 200, description = "The drain is requested", body = Object),
         (status = 404, description = "No known node has this name", body = ErrorResponse),
-        (status = 409, description = "The process is not a node, or is too old for a deadline", body = ErrorResponse)))]
+        (status = 409, description = "The process is not a node", body = ErrorResponse)))]
 pub(crate) async fn drain(
     State(app): State<AppState>,
     Path(node): Path<String>,
@@ -47,7 +47,7 @@ pub(crate) async fn drain(
     params(("node" = String, Path, description = "The node's name")),
     responses((status = 200, description = "The node is cordoned, or is being drained", body = Object),
         (status = 404, description = "No known node has this name", body = ErrorResponse),
-        (status = 409, description = "The process is not a node, or is too old", body = ErrorResponse)))]
+        (status = 409, description = "The process is not a node", body = ErrorResponse)))]
 pub(crate) async fn cordon(
     State(app): State<AppState>,
     Path(node): Path<String>,

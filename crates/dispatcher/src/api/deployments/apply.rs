@@ -9,7 +9,7 @@ use records::deployments::{
     Change, ChangeRequest, Changed, EarlierState, MAX_DEPLOYMENTS, change_scope, preview, trial,
 };
 use records::keys::DeploymentKey;
-use records::record::{Capability, Deployment, DeploymentPolicy, StartFrom, UpgradeMode};
+use records::record::{Deployment, DeploymentPolicy, StartFrom, UpgradeMode};
 use rest_model::{DeploymentRequest, ErrorResponse};
 use utoipa::ToSchema;
 
@@ -17,7 +17,6 @@ use super::request::{StartParameters, change_request, check_state, commit};
 use crate::admission::dry_run::{DryRun, DryRunParameters};
 use crate::admission::earlier_state;
 use crate::admission::script::set_statements;
-use crate::admission::settings::check_dispatchers;
 use crate::admission::template::{JarParameters, SentJar, read_body, run_template};
 use crate::admission::warnings::warnings_of;
 use crate::error::ApiError;
@@ -69,9 +68,6 @@ pub(crate) async fn apply(
     let JarParameters { digests } = JarParameters::among(&query)?;
     let (policy, run, jar): (DeploymentPolicy, _, _) =
         read_body(&app, request, "deployment", digests.as_deref()).await.map_err(RestError::in_own_words)?;
-    if policy.autoscale.is_some() {
-        check_dispatchers(&app, Capability::AUTOSCALING, "autoscale").await?;
-    }
     let (known, mut warnings) =
         (deployments::read(&app, &name).await?, warnings_of(&app, &run.0, &run.1, jar.as_ref()));
     let script = set_statements(jar.as_ref()).await?;

@@ -8,10 +8,9 @@ use records::deployments::{
 use records::keys::JobKey;
 use records::owner_rights::OwnerRights;
 use records::ownership::{Actor, Owned as _, is_job_recorded, job_scope};
-use records::record::{Capability, Deployment, StartFrom};
+use records::record::{Deployment, StartFrom};
 use records::{JobId, Rejection, Scope};
 
-use crate::admission::settings::check_dispatchers;
 use crate::admission::sharing::check_owner_rights;
 use crate::admission::start_state::StateReader;
 use crate::error::{ApiError, bad_request, no_session_cluster, not_owner};
@@ -143,10 +142,6 @@ async fn choose_directory(
     let reader = StateReader::new(app, &request.actor, &run.options, &run.spec.configuration);
     request.is_directory_taken =
         reader.is_occupied(format!("deployments/{}", request.name)).await?.unwrap_or(true);
-    if request.is_directory_taken {
-        check_dispatchers(app, Capability::START_STATE, "a deployment whose name a deleted one may have had")
-            .await?;
-    }
     Ok(())
 }
 

@@ -64,10 +64,10 @@ pub async fn upload(State(app): State<AppState>, request: Request) -> Result<Res
     let actor = actor_of(&request);
     let _permit = app.upload_permit(Caller::of(&request)).await?;
     let file = receive_jar(&app, request).await?;
-    let (info, requires) = jar_deploy::examine(&file).await?;
+    let info = jar_deploy::examine(&file).await?;
     let JarPackage { uuid, package, holders } = jar_deploy::deploy_jar(&app, "jar", &file, &actor).await?;
     let id = format!("{uuid}_{}", file.name);
-    let mut jar = Jar {
+    let jar = Jar {
         unit: package.unit.clone(),
         op: package.op.clone(),
         file_name: file.name.clone(),
@@ -76,7 +76,6 @@ pub async fn upload(State(app): State<AppState>, request: Request) -> Result<Res
         entry_classes: info.entry_classes,
         extra: actor.stamp(),
     };
-    jar.require(requires);
     let intent = AddJar { id: id.clone(), jar };
     let scope = Scope::version(&package.unit).and_key(&JarKey { jar: id.clone() });
     app.commit_only_write(&scope, "GET /jars", |view| add_jar(view, &intent)).await?;

@@ -32,7 +32,7 @@ use crate::state::AppState;
             ("x-log-size" = u64, description = "The current length of the stream in bytes"),
             ("x-log-tail-only" = String, description = "`true` if the node could not serve the output, and the response is from its stored last 4 KiB"))),
         (status = 404, description = "The job or the attempt does not exist", body = ErrorResponse),
-        (status = 501, description = "`since` is given, but an earlier release runs the node or has started the attempt", body = ErrorResponse),
+        (status = 501, description = "`since` is given, but the attempt's output has no time index", body = ErrorResponse),
         (status = 503, description = "The node that has the output is down, and no tail is stored", body = ErrorResponse)))]
 pub async fn output(
     State(app): State<AppState>,

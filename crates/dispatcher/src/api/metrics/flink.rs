@@ -25,7 +25,7 @@ use crate::state::AppState;
 static CONVERSIONS: Semaphore = Semaphore::const_new(2);
 
 const NO_REPORTER: &str =
-    "# This process reports no metrics: the reporter is turned off, or its plugin or its node is too old.\n";
+    "# This process reports no metrics: the reporter is turned off, or was missing at its start.\n";
 
 /// Reads Flink's own metrics of one process of an application.
 ///
@@ -95,8 +95,7 @@ async fn fetch(app: &AppState, id: &JobId, job: &Job) -> Result<Option<Bytes>, R
         body.ok_or_else(|| bad_gateway(format!("node {name} did not complete its response; try again")))?;
     match head.status {
         StatusCode::OK => Ok(Some(body)),
-        // Only a node of an earlier release responds with 404.
-        StatusCode::NO_CONTENT | StatusCode::NOT_FOUND => Ok(None),
+        StatusCode::NO_CONTENT => Ok(None),
         status => {
             let error = serde_json::from_slice::<ErrorResponse>(&body);
             let reason =

@@ -9,7 +9,6 @@ use records::keys::{NodeKey, UnitKey};
 use records::names::check_node;
 use records::nodes::servers_line;
 use records::packages::{Found, Published, Refs, node_packages, refs as plan_refs};
-use records::record::Capability;
 use records::{Rejection, Scope, UnitId, View, mod_revision};
 use rest_model::{ErrorResponse, NodePackages, Pulled};
 use serde::Deserialize;
@@ -64,7 +63,6 @@ pub async fn pull(
         return Err(bad_request(text).into());
     };
     let address = server_address(&view, node)?;
-    check_supports_modes(&view, &unit, node)?;
     let path = format!("{}/pull?timeout_ms={}", path_of(&unit), limit.as_millis());
     let response = app.nodes.post(&address, &path, limit + NODE_ANSWER).await.map_err(|error| {
         let text = format!("node {node}: {error}; outcome unknown: check GET /nodes/{node}/icp");
@@ -72,21 +70,6 @@ pub async fn pull(
     })?;
     tracing::info!(package = %unit, node, status = response.status.as_u16(), "package pull ended");
     Ok(respond::json(response.status, &response.body))
-}
-
-/// Rejects a pull to a node that cannot store the package's file modes. The node itself would blame the manifest.
-fn check_supports_modes(view: &View, unit: &UnitId, node: &str) -> Result<(), Rejection> {
-    let modes = Capability::FILE_MODES;
-    let needed = view.get(&UnitKey::new(unit))?.is_some_and(|unit| unit.requirements().contains(modes));
-    if needed
-        && view.get(&NodeKey { node: node.into() })?.is_some_and(|node| !node.capabilities().contains(modes))
-    {
-        let text = format!(
-            "{unit} has executable files or empty directories, which node {node} does not support: upgrade it"
-        );
-        return Err(Rejection::wrong_state(text));
-    }
-    Ok(())
 }
 
 /// Returns the address of a live node.

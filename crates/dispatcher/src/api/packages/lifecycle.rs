@@ -59,7 +59,7 @@ pub async fn create(
     let unit = UnitId::new(&name, &version)?;
     let query = parameters_of(&request, CREATE_PARAMETERS)?;
     let is_private = flag_of(&query, "private")?;
-    // Every release of metactl asks for all nodes for a job's local file, which gets the copies of a JAR instead.
+    // A job's local file gets the copies of a JAR. The metactl of 0.6.0 sends `nodes=all` for it.
     let is_local_file =
         is_private && is_content_named(&unit) && matches!(query.get("nodes"), None | Some("all"));
     let origin = if is_private { "private" } else { "icp" };
@@ -75,7 +75,7 @@ pub async fn create(
     if !is_local_file {
         return forward(&app, &unit, &passed, request).await;
     }
-    let copies = copies_for_submission(&app, &app.live_servers().await?).await?;
+    let copies = copies_for_submission(&app).await?;
     let response = forward(&app, &unit, &format!("{passed}&copies={copies}"), request).await?;
     if response.status() == StatusCode::OK {
         // The file may be from an earlier submission, and at the end of its grace period.

@@ -4,13 +4,11 @@ use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use flink_rest::respond;
 use http::StatusCode;
-use records::record::Capability;
 use records::tokens::check_user_name;
 use records::{Rejection, logins, users};
 use rest_model::{ErrorResponse, People};
 
 use super::sessions::{delete_ended, end_all};
-use crate::admission::settings::check_dispatchers;
 use crate::error::ApiError;
 use crate::params::parameters_of;
 use crate::services::logins::{people, spelling};
@@ -37,7 +35,6 @@ pub(crate) async fn link(
 ) -> Result<Response, ApiError> {
     let query = parameters_of(&request, &["subject"])?;
     check_user_name(&user)?;
-    check_dispatchers(&app, Capability::IDENTITIES, "a link").await?;
     // A link repairs a damaged record, which has no spelling.
     let is_damaged = app.fresh(users::scope(&user)).await?.is_damaged(&users::key(&user))?;
     let user = if is_damaged { user } else { spelling(&app, &user).await? };

@@ -8,15 +8,14 @@ use http::StatusCode;
 use meta_client::TypedKey;
 use records::keys::LoginRuleKey;
 use records::logins::{self, provider_key};
-use records::record::{Capability, ProviderSettings, RuleSettings};
+use records::record::{ProviderSettings, RuleSettings};
 use records::{Rejection, Scope, TxnBuilder, inheritance, rights, users};
 use rest_model::{ErrorResponse, SsoSettings};
 
 use super::MAX_BODY_BYTES;
 use super::sessions::{delete_ended, end_all};
-use crate::admission::settings::check_dispatchers;
 use crate::admission::warnings::with_warnings;
-use crate::api::teams::check_supported;
+use crate::api::teams::check_secured;
 use crate::body::typed_body;
 use crate::error::{ApiError, bad_request};
 use crate::oidc::{Issuer, IssuerAddress};
@@ -63,7 +62,7 @@ pub(crate) async fn put_provider(
     let actor = actor_of(&request);
     let settings: ProviderSettings = typed_body(request, MAX_BODY_BYTES).await?;
     logins::check_provider(&app.fresh(logins::scope()).await?, &settings)?;
-    check_supported(&app, actor, "single sign-on").await?;
+    check_secured(&actor, "single sign-on")?;
     check_issuer((&settings).into()).await?;
     client_of(&app, settings.clone()).await?;
     let mut warnings = Vec::from_iter(logins::provider_mistake(&settings));
@@ -126,10 +125,7 @@ pub(crate) async fn put_rule(
     let actor = actor_of(&request);
     let settings: RuleSettings = typed_body(request, MAX_BODY_BYTES).await?;
     logins::check_rule(&app.fresh(logins::scope()).await?, &user, &settings)?;
-    if settings.keys.is_some() {
-        check_dispatchers(&app, Capability::IDENTITIES, "a rule with keys").await?;
-    }
-    check_supported(&app, actor, "single sign-on").await?;
+    check_secured(&actor, "single sign-on")?;
     check_issuer((&settings).into()).await?;
     if parameters.inherit != Some(true) {
         Box::pin(inheritance::check(&ScanReader::new(&app), &user, now_ms())).await?;

@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 use records::keys::encode_segment;
-use records::record::{Capability, Cpus, Role, UserRole};
+use records::record::{Cpus, Role, UserRole};
 
 use super::action::Action;
 use super::format::{bytes, count};
@@ -62,7 +62,7 @@ pub(in crate::console) fn drain_button(context: &Context, node: &LiveNode) -> Ma
     html! {
         @if node.is_cordoned {
             (reopen("Uncordon")) " "
-        } @else if node.record.capabilities().contains(Capability::CORDON) {
+        } @else {
             @let done = format!("Node {} takes no new jobs.", node.name);
             (Action { label: "Cordon", method: "PUT", done, ..action("cordon") }) " "
         }

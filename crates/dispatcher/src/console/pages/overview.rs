@@ -257,7 +257,7 @@ async fn history(context: &Context, load: &Load) -> Result<Markup, ApiError> {
     let buckets = buckets?;
     let content = html! {
         @if !is_trusted(&status?)? {
-            (empty("The chart needs the indexes, which are built once all dispatchers and nodes are upgraded.", ""))
+            (empty("The chart needs the indexes, which a dispatcher is building.", ""))
         } @else if buckets.iter().all(|bucket| bucket.counts == [0; 4]) {
             (empty(&format!("No run was submitted in the last {}.", period.name), "metactl run submit --wait examples/hello.jar"))
         } @else {

@@ -57,13 +57,6 @@ pub(crate) async fn read_since(
     let address = address_of(&view, &attempt.owner, "output")?;
     let found =
         app.nodes.pass_get(&address, &format!("{path}?since={since_ms}")).await.map_err(RestError::from)?;
-    if found.status() == StatusCode::BAD_REQUEST {
-        let text = format!(
-            "node {} runs an earlier release, which cannot select output by time; upgrade it, or read without since",
-            attempt.owner.node
-        );
-        return Err(RestError::new(StatusCode::NOT_IMPLEMENTED, text).into());
-    }
     let Some(offset) = stream::number(&found, LOG_OFFSET) else { return Ok(found) };
     let mut response = from_node(app, &address, &path, offset.try_into().unwrap_or(i64::MAX), limit).await?;
     response.headers_mut().insert(LOG_SINCE_OFFSET, offset.into());

@@ -1,5 +1,5 @@
-//! Tests runs with JVM options and environment variables on a cluster whose node supports neither. A *capability* is a
-//! feature that a node advertises in its registration. A job is placed only on a node with the capabilities that it needs.
+//! Tests runs that need a *capability*: a feature that a node advertises in its registration. A job is placed only on a
+//! node with the capabilities that it needs.
 
 use serde_json::{Value, json};
 
@@ -33,16 +33,23 @@ async fn a_run_that_waits_for_a_capability_reports_it_and_does_not_block_later_r
     // `first` occupies the only slot.
     submit(&cluster, "first", &jar, BLOCKS_IN_MAIN, json!({})).await;
     cluster.until_true(|| async { node.starts() == 1 }).await;
-    // An environment variable needs the capability `environment`, which the fake node lacks.
-    submit(&cluster, "needs", &jar, FINISHES, json!({ "containerized.master.env.API_KEY": "hunter2" })).await;
-    until_waiting(&cluster, "needs", "capabilities environment").await;
+    // On Flink, an environment variable needs the capability `flink-client`, which the fake node lacks.
+    submit(
+        &cluster,
+        "needs",
+        &jar,
+        FINISHES,
+        json!({ "engine": "flink", "containerized.master.env.API_KEY": "hunter2" }),
+    )
+    .await;
+    until_waiting(&cluster, "needs", "capabilities flink-client").await;
     submit(&cluster, "later", &jar, FINISHES, json!({})).await;
     until_waiting(&cluster, "later", "free slots").await;
 
     // When the slot becomes free, `later` overtakes the run that still waits for the capability.
     cluster.delete(D1, "/run-async/first").await;
     cluster.until_true(|| async { node.starts() == 2 }).await;
-    until_waiting(&cluster, "needs", "capabilities environment").await;
+    until_waiting(&cluster, "needs", "capabilities flink-client").await;
 
     // JVM options cause a warning on Flink, and an invalid one is rejected.
     let on_flink = json!({ "engine": "flink", "env.java.opts.taskmanager": "-Xmx1g" });

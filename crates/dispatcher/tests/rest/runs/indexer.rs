@@ -1,25 +1,19 @@
 //! Tests the dispatcher's background tasks that maintain the job indexes and enforce the history's size limit.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use meta_client::Kv;
-use meta_types::PutRequest;
+use meta_types::{Op, Txn};
 use process_kit::ByteSize;
 use serde_json::json;
 
 use crate::support::fake_node::FINISHES;
 use crate::support::{Cluster, D1, D2, Slots};
 
-/// This key exists while the indexes are trusted to be complete. An earlier release writes jobs without index entries.
+/// This key exists while the indexes are trusted to be complete.
 const STATUS: &str = "/job-index-status/v1";
 
 async fn until_indexes_trusted(cluster: &Cluster) {
     cluster.until_true(|| async { cluster.count(STATUS) == 1 }).await;
-}
-
-async fn until_indexes_untrusted(cluster: &Cluster) {
-    cluster.until_true(|| async { cluster.count(STATUS) == 0 }).await;
 }
 
 async fn metric(cluster: &Cluster, dispatcher: usize, name: &str) -> u64 {
@@ -30,19 +24,10 @@ async fn metric(cluster: &Cluster, dispatcher: usize, name: &str) -> u64 {
 }
 
 #[tokio::test]
-async fn the_indexes_are_trusted_only_while_no_process_of_an_earlier_release_is_registered() {
+async fn one_dispatcher_rebuilds_the_indexes_after_their_status_is_deleted() {
     let cluster = Cluster::with_dispatchers(2).await;
     until_indexes_trusted(&cluster).await;
-    let lease = cluster.kv.grant(Duration::from_secs(15)).id;
-    // A registration without capabilities, as an earlier release writes it.
-    let value = r#"{"v":1,"roles":["dispatcher"],"boot":"b"}"#.into();
-    cluster
-        .kv
-        .put(PutRequest { key: "/node/old".into(), value, lease, ..PutRequest::default() })
-        .await
-        .unwrap();
-    until_indexes_untrusted(&cluster).await;
-    cluster.kv.revoke(lease);
+    cluster.kv.apply_txn(&Txn { success: vec![Op::delete(STATUS)], ..Txn::default() }).unwrap();
     until_indexes_trusted(&cluster).await;
     cluster.until_true(|| async { metric(&cluster, D1, "index_trusted").await == 1 }).await;
     assert_eq!(metric(&cluster, D2, "index_trusted").await, 0, "only one dispatcher does the work");

@@ -106,7 +106,6 @@ impl FakeNode {
             stopping: false,
             extra: Default::default(),
         };
-        node.advertise(records::record::Capability::INDEXES);
         node.advertise(records::record::Capability::SYSTEM_PROPERTIES);
         let request = Register { name: name.into(), node, lease };
         let me = commit(&kv, &Scope::registration(), |view| register(view, &request)).await.unwrap().result;
@@ -383,14 +382,11 @@ const CHUNK_BYTES: usize = 10;
 /// The byte range of standard error that the node pretends to have dropped.
 const DROPPED: std::ops::Range<usize> = 25..35;
 
-/// Serves one line of a job's output in chunks. Like a node of an earlier release, it rejects `since`.
+/// Serves one line of a job's output in chunks.
 async fn output(
     Path((job, attempt, stream)): Path<(String, u32, String)>,
     Query(query): Query<BTreeMap<String, i64>>,
-) -> Result<([(&'static str, String); 2], String), StatusCode> {
-    if query.contains_key("since") {
-        return Err(StatusCode::BAD_REQUEST);
-    }
+) -> ([(&'static str, String); 2], String) {
     let line = format!("{stream} of attempt {attempt} of {job}\n");
     let parameter = |name: &str| query.get(name).copied();
     let mut from = match parameter("offset").unwrap_or(0) {
@@ -406,5 +402,5 @@ async fn output(
         end = end.min(DROPPED.start);
     }
     let headers = [(LOG_OFFSET, from.to_string()), (LOG_SIZE, line.len().to_string())];
-    Ok((headers, line[from..end].to_owned()))
+    (headers, line[from..end].to_owned())
 }

@@ -12,12 +12,6 @@ use crate::config::HostConfig;
 
 const STATE_KEY: &str = "engine.flink.state-dir";
 const PLUGIN: &str = "metastore-flink-ha-";
-/// The class of the plugin that holds back a job.
-pub(super) const HOLD_CLASS: &str = "metastore.flink.Hold";
-/// The class that keeps a standby JobManager from leading.
-pub(super) const STANDBY_CLASS: &str = "metastore.flink.Standby";
-/// The class that reports on the graph of a job.
-const GRAPH_CLASS: &str = "metastore.flink.GraphReport";
 /// A class that only the current plugin has. A release that changes what the plugin does names one of its new classes here.
 const NEWEST_CLASS: &str = "metastore.flink.Endpoints";
 
@@ -59,24 +53,19 @@ impl Installations {
         Ok(Some(Self { default, homes, state_dir }))
     }
 
-    /// True if every installation has a plugin that can hold back a job, and lets two generations share a node.
+    /// True if every installation has the current plugin, and lets two generations or two JobManagers share a node.
     pub fn can_hold_jobs(&self) -> bool {
         self.homes.values().all(|home| {
             let settings = conf::read(&configuration(&home.join("bin/flink"))).unwrap_or_default();
-            plugin_has_class(home, HOLD_CLASS) && fixed_port(&settings).is_none()
+            has_current_plugin(home) && fixed_port(&settings).is_none()
         })
     }
 
-    /// True if every installation also has a plugin that lets a JobManager wait as a standby.
-    pub fn can_run_standbys(&self) -> bool {
-        self.can_hold_jobs() && self.homes.values().all(|home| plugin_has_class(home, STANDBY_CLASS))
-    }
-
-    /// True if every installation has a plugin that can check a job, and a JobManager that starts beside another.
+    /// True if every installation has the current plugin, and a JobManager that starts beside another.
     pub fn can_check_jobs(&self) -> bool {
         self.homes.values().all(|home| {
             let settings = conf::read(&configuration(&home.join("bin/flink"))).unwrap_or_default();
-            plugin_has_class(home, GRAPH_CLASS) && jvm_port(&settings).is_none()
+            has_current_plugin(home) && jvm_port(&settings).is_none()
         })
     }
 
@@ -108,17 +97,16 @@ pub(crate) fn line_of(home: &Path) -> Result<String, String> {
 /// Returns the cause and the remedy if the plugin in `home` is of an earlier release.
 pub(crate) fn old_plugin(home: &Path) -> Option<String> {
     let shown = home.display();
-    (!plugin_has_class(home, NEWEST_CLASS)).then(|| {
+    (!has_current_plugin(home)).then(|| {
         format!(
-            "has the plugin of an earlier release in {shown}, which lacks later corrections: run \
+            "has the plugin of an earlier release in {shown}, on which no application starts: run \
              integrations/flink-ha/install.sh {shown} there, and restart the node"
         )
     })
 }
 
-/// True if the plugin in `home` has the class with this qualified name, which one of an earlier release may lack.
-pub(super) fn plugin_has_class(home: &Path, class: &str) -> bool {
-    let entry = format!("{}.class", class.replace('.', "/"));
+fn has_current_plugin(home: &Path) -> bool {
+    let entry = format!("{}.class", NEWEST_CLASS.replace('.', "/"));
     let files = home.join("lib").read_dir().into_iter().flatten().flatten();
     let mut plugins = files.filter(|file| file.file_name().to_string_lossy().starts_with(PLUGIN));
     // The directory of a JAR has the names of its files uncompressed.

@@ -7,14 +7,12 @@ use job_guard::spec::AttemptDir;
 use records::record::{Exit, ExitClass, Job};
 
 use super::conf::Setting;
-use super::installations::plugin_has_class;
+use super::installations::old_plugin;
 use super::report_file::ReportFile;
 use crate::engine::failure;
 
 /// The end of the name of a script's first job, if further steps wait for that job.
 pub(crate) const FIRST_OF_SEVERAL: &str = " (step 1)";
-/// Only a plugin with this class replaces a script's placeholders.
-const PLACEHOLDERS_CLASS: &str = "metastore.flink.sql.Placeholders";
 
 pub(super) const STATUS: ReportFile = ReportFile { key: "script.status-file", name: "script-status" };
 pub(super) const FAILURE: ReportFile = ReportFile { key: "script.failure-file", name: "script-failure" };
@@ -71,17 +69,10 @@ pub(crate) fn incomplete() -> Exit {
     )
 }
 
-/// Fails if the plugin in `home` would pass a reference to a secret, or a due time, to Flink as text.
+/// Fails if the plugin in `home` is old, and so may pass a reference to a secret, or a due time, to Flink as text.
 pub(super) fn check_plugin(job: &Job, home: &Path) -> Result<(), Exit> {
     if !is_sql(job) || !job.spec.configuration.keys().any(|key| key.starts_with(Script::SETTINGS_PREFIX)) {
         return Ok(());
     }
-    if plugin_has_class(home, PLACEHOLDERS_CLASS) {
-        return Ok(());
-    }
-    let home = home.display();
-    let text = format!(
-        "the plugin in {home} is too old for the script's placeholders: run integrations/flink-ha/install.sh {home}"
-    );
-    Err(failure(ExitClass::NoFlink, text))
+    old_plugin(home).map_or(Ok(()), |cause| Err(failure(ExitClass::NoFlink, format!("the node {cause}"))))
 }

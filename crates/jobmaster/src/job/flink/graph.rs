@@ -2,8 +2,6 @@
 
 use job_guard::spec::AttemptDir;
 use records::applications::report;
-use records::nodes::dispatcher_without;
-use records::record::Capability;
 use tokio::time::sleep;
 
 use crate::blocking::blocking;
@@ -11,23 +9,17 @@ use crate::engine::flink::PERIOD;
 use crate::engine::flink::application::graph::GraphReport;
 use crate::job::owner::Owner;
 
-/// Reads the JobManager's report, without slots that a dispatcher of an earlier release would not grant.
-pub(super) async fn read_report(owner: &Owner, dir: &AttemptDir) -> GraphReport {
+/// Reads the JobManager's report.
+pub(super) async fn read_report(dir: &AttemptDir) -> GraphReport {
     let dir = dir.clone();
-    let mut graph = blocking(move || GraphReport::read(&dir)).await;
-    if graph.slots > 0
-        && dispatcher_without(&owner.host.views.borrow(), Capability::GRAPHS).is_ok_and(|name| name.is_some())
-    {
-        graph.slots = 0;
-    }
-    graph
+    blocking(move || GraphReport::read(&dir)).await
 }
 
 /// Keeps reading, because a script may submit its streaming job after batch jobs.
 pub(super) async fn request_graph_slots(owner: &Owner, dir: &AttemptDir) -> ! {
     let mut requested = 0;
     loop {
-        let slots = read_report(owner, dir).await.slots;
+        let slots = read_report(dir).await.slots;
         if slots > requested {
             tracing::info!(slots, "the job's graph needs more slots than its run's parallelism");
             owner

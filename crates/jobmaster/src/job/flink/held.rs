@@ -46,7 +46,7 @@ pub(super) async fn supervise_hold(owner: &Owner, flink: &Flink, job: &Job, dir:
 }
 
 async fn check(owner: &Owner, job: &Job, dir: &AttemptDir) -> Result<(), Exit> {
-    let graph = read_report(owner, dir).await;
+    let graph = read_report(dir).await;
     let mut warnings = match graph.verdict(job.state_check().as_ref(), script::is_sql(job)) {
         Ok(warnings) => warnings,
         Err(reason) => {

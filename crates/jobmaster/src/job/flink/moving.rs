@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use cluster_member::flink_leader;
-use records::applications::{Readiness, has_replacements, move_scope};
+use records::applications::{Readiness, move_scope};
 use records::keys::JobKey;
 use records::record::{Job, JobState};
 use records::{JobId, Scope, View};
@@ -57,8 +57,7 @@ pub(crate) async fn prepare_move(
             }
         };
         let has_leader = timeout(LEADER_TIMEOUT, found).await.is_ok();
-        let is_supported = has_replacements(&owner.host.views.borrow()) == Ok(true);
-        if has_leader && is_supported && application.is_replaced_first() {
+        if has_leader && application.is_replaced_first() {
             match timeout(START_TIMEOUT, until_replaced(owner, &flink, id, application)).await {
                 Ok(Replacements::NoCapacity) if may_stay => return false,
                 Ok(Replacements::Ready) => {

@@ -119,7 +119,7 @@ impl<'a> SnapshotTracker<'a> {
     /// Reads the settings once, and then the statistics. Returns the time until the next read.
     async fn poll(&mut self) -> Result<Duration, ClusterError> {
         if let Some(dir) = &self.dir {
-            self.has_async_state |= read_report(self.owner, dir).await.has_async_state;
+            self.has_async_state |= read_report(dir).await.has_async_state;
         }
         if self.known.tracking().backend.is_none_or(|backend| self.has_async_state && !backend.is_native_only)
         {

@@ -11,12 +11,10 @@
 //! The revision advances only when every watch has reached it and every job has been read again. So a job's owner is
 //! absent from a view at or after the claim only if that epoch has ended.
 //!
-//! While the indexes are trusted, the events for jobs are those of `/job-assigned/<node>/`. Otherwise a dispatcher may
-//! place a job without an entry, so the node watches all jobs, and still holds only its own. In the same way, it watches
-//! all packages while a process is registered that writes no notices.
+//! While the indexes are trusted, the events for jobs are those of `/job-assigned/<node>/`. Otherwise a job may lack its
+//! entry, so the node watches all jobs, and still holds only its own.
 
 mod cached;
-mod gates;
 mod jobs;
 mod packages;
 mod pins;
@@ -37,7 +35,6 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::cached::Cached;
-use self::gates::Gates;
 use self::jobs::OwnJobs;
 use self::packages::OwnPackages;
 use self::pins::Removals;
@@ -83,6 +80,10 @@ fn shared_ranges() -> Vec<KeyRange> {
     ranges
 }
 
+fn has_trusted_indexes(cached: &Cached) -> bool {
+    records::index::is_trusted(&cached.view()).unwrap_or(false)
+}
+
 /// The task that feeds the cache.
 struct Updater {
     kv: Arc<dyn Kv>,
@@ -112,19 +113,13 @@ impl Updater {
     async fn follow(&mut self) -> Result<(), KvError> {
         let scope = Scope::cached_by(Process::Node);
         let mut cached = Cached::new(&Snapshot::load(&*self.kv, scope.ranges().to_vec()).await?);
-        let mut gates = Gates::default();
-        let (revision, trust) = (cached.view().revision(), gates.update(&cached.view()));
-        let mut hints = vec![self.jobs.watched(trust.is_indexed)];
-        hints.extend(self.packages.watched(trust.has_notices));
+        let (revision, is_indexed) = (cached.view().revision(), has_trusted_indexes(&cached));
+        let mut hints = vec![self.jobs.watched(is_indexed)];
+        hints.extend(self.packages.watched());
         let mut watches = Watches::open(&*self.kv, hints, shared_ranges(), revision).await?;
-        self.jobs.load(&*self.kv, trust.is_indexed, &mut cached).await?;
+        self.jobs.load(&*self.kv, is_indexed, &mut cached).await?;
         self.packages.load(&*self.kv, &mut cached).await?;
-        tracing::info!(
-            revision,
-            uses_index = trust.is_indexed,
-            uses_notices = trust.has_notices,
-            "loaded the watch cache"
-        );
+        tracing::info!(revision, uses_index = is_indexed, "loaded the watch cache");
         self.advanced_at = Instant::now();
         loop {
             // The watches outlast a failed read, and loading again is expensive without the index.
@@ -137,7 +132,7 @@ impl Updater {
             watches.reach(revision).await?;
             let events = watches.take_shared(revision);
             cached.advance(revision, &events);
-            if !events.is_empty() && gates.update(&cached.view()) != trust {
+            if !events.is_empty() && has_trusted_indexes(&cached) != is_indexed {
                 return Ok(());
             }
             self.note_hints(&mut watches, &cached);

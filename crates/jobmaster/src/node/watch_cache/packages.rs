@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use meta_client::{Kv, KvError, Stored, TypedKey};
+use meta_client::{Kv, KvError, TypedKey};
 use meta_types::limits::MAX_TXN_OPS;
 use meta_types::{Event, KeyRange, KeyValue};
 use records::keys::{CopyKey, JobKey, UnitKey};
@@ -63,11 +63,9 @@ impl OwnPackages {
         self.recheck_at
     }
 
-    /// Returns the ranges to watch. Unless every process writes notices, one of them has the records of all packages.
-    pub fn watched(&self, has_notices: bool) -> [KeyRange; 2] {
-        let shared = KeyRange::one(shared_notice_key().encode());
-        let own = KeyRange::one(notice_key(&self.node).encode());
-        [own, if has_notices { shared } else { KeyRange::prefix(UnitKey::PREFIX) }]
+    /// Returns the keys to watch: this node's notices, and those for all nodes.
+    pub fn watched(&self) -> [KeyRange; 2] {
+        [KeyRange::one(notice_key(&self.node).encode()), KeyRange::one(shared_notice_key().encode())]
     }
 
     /// Fills a new `cached`, which has the jobs already, with this node's packages. It reads every package once.
@@ -81,11 +79,9 @@ impl OwnPackages {
         Ok(())
     }
 
-    /// Marks the package that an event names as stale, if it may concern this node.
+    /// Marks the package that a notice names as stale.
     pub fn note(&mut self, event: &Event) {
-        let is_named = || Stored::<Unit>::read(&event.kv).is_ok_and(|unit| self.is_named_in(&unit));
-        let changed = package_of(&event.kv).filter(|unit| self.held.contains(unit) || is_named());
-        self.stale.extend(changed.or_else(|| noticed_package(&event.kv)));
+        self.stale.extend(noticed_package(&event.kv));
     }
 
     pub fn request(&mut self, (unit, done): Reread) {

@@ -1,7 +1,7 @@
 //! Tests that a node's watch cache holds exactly that node's jobs and packages.
 //!
 //! The cache finds jobs through an index once that index is verified (*trusted*), and learns of package changes through
-//! notices. It must also be correct with earlier releases, which write neither.
+//! notices. It must also be correct if an entry or a notice is missing.
 
 use std::time::Duration;
 
@@ -96,7 +96,7 @@ fn package_key(name: &str) -> UnitKey {
     UnitKey::new(&UnitId::new(name, "1").unwrap())
 }
 
-/// Returns a write of a package as an earlier release does it, without a notice.
+/// Returns a write of a package without a notice.
 fn package(name: &str, target: &str, state: &str) -> Op {
     let record = json!({
         "v": 1, "op": "op", "state": state, "origin": "icp", "coordinator": { "node": "c", "incarnation": 1 }, "epoch": 1,
@@ -137,21 +137,5 @@ async fn a_view_has_exactly_the_packages_of_this_node_and_misses_no_removal() {
         |view: &View| view.get(&package_key("fetched")).unwrap().unwrap().state == UnitState::Purging;
     until(&mut views, IDLE_RECHECK_EVERY * 2, is_purging).await;
     until(&mut views, Duration::from_secs(90), |view| packages_in(view) == ["fetched", "target"]).await;
-    shutdown.begin();
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_node_watches_all_packages_while_an_earlier_release_is_registered() {
-    let (kv, shutdown) = (MemKv::new(), Shutdown::new());
-    let (mut views, _rereads) = start(Arc::new(kv.clone()), "a", Readiness::new(), &shutdown);
-    view_after(&kv, &mut views, Vec::new()).await;
-    let released =
-        r#"{"v":1,"roles":["dispatcher"],"slots":0,"version":"0.4.0","boot":"b","started_at_ms":0}"#;
-    let view =
-        view_after(&kv, &mut views, vec![Op::put("/node/old", released), package("first", "a", "CREATING")])
-            .await;
-    assert_eq!(packages_in(&view), ["first"]);
-    write(&kv, vec![package("second", "a", "CREATING"), package("foreign", "b", "CREATING")]);
-    until(&mut views, Duration::from_secs(1), |view| packages_in(view) == ["first", "second"]).await;
     shutdown.begin();
 }

@@ -10,7 +10,7 @@ use icp_store::{Finding, Manifest};
 use records::keys::NodeKey;
 use records::ownership::Actor;
 use records::packages::{Inspections, Reserve, Reserved, inspections};
-use records::record::{Capability, NodeRef, Policy, UnitOrigin};
+use records::record::{NodeRef, Policy, UnitOrigin};
 use records::{UnitId, View};
 
 use super::report::{FailureKind, Findings, Report, Row, compare, unexpected};
@@ -83,7 +83,7 @@ impl Coordinator {
                 reported.found.iter().chain(&reported.failed).map(|(node, _)| node).collect();
             let findings = self.fetch_findings(&nodes).await?;
             return match compare(&findings, self.params.expect.as_ref()) {
-                Err(report) => Err(RegisterError::Files(self.explain_modes(report, &findings).await?)),
+                Err(report) => Err(RegisterError::Files(report)),
                 Ok(_) => Err(CreateError::Undone(
                     "the nodes' file lists contradict the digests that they reported; try again".into(),
                 )
@@ -105,26 +105,6 @@ impl Coordinator {
             }
         }
         Err(CreateError::Undone("no node sent its file list; try again".into()).into())
-    }
-
-    /// Adds the probable cause if the files have modes and some nodes, which cannot record them, therefore differ.
-    async fn explain_modes(&self, mut report: Report, findings: &Findings) -> Result<Report, RegisterError> {
-        let has_modes =
-            |found: &Finding| matches!(found, Finding::Found { files } if !files.modes().is_empty());
-        if !findings.values().any(has_modes) {
-            return Ok(report);
-        }
-        let view = self.read_records().await?;
-        for name in findings.keys() {
-            let node = view.readable(&NodeKey::new(name))?;
-            if node.is_some_and(|node| !node.capabilities().contains(Capability::FILE_MODES)) {
-                report.text += &format!(
-                    "; node {name} does not support executable files and empty directories: upgrade it, or name only \
-                     the other nodes"
-                );
-            }
-        }
-        Ok(report)
     }
 
     /// If `error` is the failure of nodes to adopt their files, returns the report that names those files.

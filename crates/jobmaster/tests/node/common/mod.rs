@@ -94,7 +94,7 @@ impl Cluster {
     }
 
     /// Creates a cluster whose nodes may access every key. The access rules of `security.node-identity` need index
-    /// entries, which an earlier release does not write.
+    /// entries, which some tests leave out.
     pub async fn without_node_identity() -> Self {
         let mut cluster = Self::new().await;
         cluster.roles = None;

@@ -8,36 +8,22 @@ use records::keys::{IndexStatusKey, UnitKey};
 use records::nodes::{Register, register};
 use records::ownership::Actor;
 use records::packages::{Remove, force_remove_as, remove as remove_safely};
-use records::record::{
-    Capabilities, Capability, JobSpec, Node, NodeRef, PackageRef, RestartStrategy, Role, StatedRequest,
-};
+use records::record::{JobSpec, Node, NodeRef, PackageRef, RestartStrategy, Role, StatedRequest};
 use records::runs::{Admission, admit_run};
 use records::{Failure, JobId, Scope, TriggerId, TxnBuilder, UnitId, commit};
 
-/// Registers a dispatcher that writes index entries and notices, and marks the indexes as complete.
+/// Registers a dispatcher that has no process, and marks the indexes as complete.
 pub async fn register_dispatcher(kv: &dyn Kv, lease: LeaseId) -> Result<NodeRef, Failure> {
     let status = TxnBuilder::new().put(&IndexStatusKey::current(), &IndexStatus::default()).returning(());
     kv.txn(status.txn().clone()).await?;
-    register_as(kv, "d", lease, [Capability::INDEXES, Capability::PACKAGE_NOTICES].into_iter().collect())
-        .await
-}
-
-/// Registers a dispatcher that has no process.
-pub async fn register_as(
-    kv: &dyn Kv,
-    name: &str,
-    lease: LeaseId,
-    capabilities: Capabilities,
-) -> Result<NodeRef, Failure> {
-    let mut node = Node {
+    let node = Node {
         roles: vec![Role::Dispatcher],
         rest_address: Some("127.0.0.1:1".into()),
         // `jobmanager.jobmaster.single.enable`: no jobmaster node runs inside this dispatcher.
         single_enable: Some(true),
-        ..server_record(name, None)
+        ..server_record("d", None)
     };
-    node.advertise(capabilities);
-    register_record(kv, name, node, lease).await
+    register_record(kv, "d", node, lease).await
 }
 
 /// Returns the record of a jobmaster node that has no process and no slots. `boot` identifies one start of a node.

@@ -16,16 +16,16 @@ use meta_client::MemKv;
 use records::applications::{self, Due, Preparation, Tracker};
 use records::deployments::{self, Change, ChangeRequest, Status, Tick};
 use records::jobs::{Round, Scheduler, TakeSavepoint, request_savepoint};
-use records::keys::{DeploymentKey, NodeKey};
+use records::keys::DeploymentKey;
 use records::ownership::Actor;
 use records::progress::Sample;
 use records::record::{
-    Capability, Deployment, DeploymentPolicy, Encrypted, Engine, Job, JobSpec, NodeRef, RescaleRequest,
-    RunTemplate, StartFrom, StatedRequest,
+    Deployment, DeploymentPolicy, Encrypted, Engine, Job, JobSpec, NodeRef, RescaleRequest, RunTemplate,
+    StartFrom, StatedRequest,
 };
 use records::scaling::request_rescale;
 use records::secrets::Cipher;
-use records::{JobId, Scope, View, commit, nodes};
+use records::{JobId, Scope, View, commit};
 use tokio::time::{Instant, sleep};
 
 use super::fake::local;
@@ -284,16 +284,6 @@ async fn dispatch(kv: Arc<MemKv>, me: NodeRef, lease: i64) {
     let kv = &*kv;
     let all = &all_namespaces();
     let key = DeploymentKey { name: NAME.into() };
-    // Some features are used only if every dispatcher supports them, so this one advertises them.
-    let advertise = |view: &View| {
-        let mut record = view.get(&NodeKey::new(&me.node))?.unwrap().value;
-        record.advertise(Capability::STANDBY);
-        record.advertise(Capability::GRAPHS);
-        record.advertise(Capability::REPLACEMENTS);
-        record.advertise(Capability::AUTOSCALING);
-        nodes::update(view, &me, &record)
-    };
-    commit(kv, all, advertise).await.unwrap();
     let mut tracker = Tracker::default();
     let mut scheduler = Scheduler::default();
     let began = Instant::now();

@@ -31,9 +31,11 @@ fn with_flink(host: &Host) -> NodeOptions {
     for name in ["standalone-job.sh", "taskmanager.sh"] {
         host.write(&format!("flink/bin/{name}"), &script, 0o755);
     }
-    for name in ["conf/config.yaml", "lib/flink-dist-2.3.0.jar", "lib/metastore-flink-ha-2.3.jar"] {
+    for name in ["conf/config.yaml", "lib/flink-dist-2.3.0.jar"] {
         host.write(&format!("flink/{name}"), "", 0o644);
     }
+    // The node recognizes the current plugin by this name.
+    host.write("flink/lib/metastore-flink-ha-2.3.jar", "metastore/flink/Endpoints.class", 0o644);
     host.write("keys/tls.key", "sesame", 0o644);
     fs::create_dir(host.path("volume")).unwrap();
     symlink("volume", host.path("state")).unwrap();

@@ -13,7 +13,7 @@ use super::path_of;
 use crate::{
     client::Client,
     client::rest::Dispatchers,
-    exit::{CONFLICT, NOT_FOUND, USAGE},
+    exit::{CONFLICT, NOT_FOUND},
 };
 
 /// How long to wait for a reservation that was in flight when the command was interrupted.
@@ -25,18 +25,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Aborts the operation `op`, and returns a sentence about the result.
 pub async fn abort(client: Client<'_>, dispatchers: &Dispatchers, unit: &UnitId, op: &str) -> String {
-    let delete = async |mode: &str| {
-        let path = format!("{}?mode={mode}&op={}", path_of(unit), encode_value(op));
-        dispatchers.simple(Method::DELETE, &path, client.timeout()).await.map(drop)
-    };
-    let mut deleted = delete("abort").await;
-    // An older dispatcher can only force the removal, which is safe while the package lacks its files.
-    if deleted.as_ref().is_err_and(|failure| failure.code == USAGE)
-        && client.package_record(unit, op).await.is_ok_and(|found| found.is_none_or(|found| found.uploading))
-    {
-        deleted = delete("force").await;
-    }
-    match deleted {
+    let path = format!("{}?mode=abort&op={}", path_of(unit), encode_value(op));
+    match dispatchers.simple(Method::DELETE, &path, client.timeout()).await.map(drop) {
         Err(failure) if failure.code == CONFLICT => return format!("{unit} had already been created"),
         Err(failure) if failure.code != NOT_FOUND => {
             return format!("failed to roll back {unit}: {failure}; check with metactl icp status {unit}");

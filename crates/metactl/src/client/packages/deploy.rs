@@ -70,14 +70,18 @@ impl Deployed {
 impl Deployment {
     /// Deploys the package and returns its status. SIGINT and SIGTERM roll the create back.
     pub async fn deploy(&self, client: Client<'_>) -> Result<Deployed, Failure> {
-        let nodes = encode_value(&self.nodes).replace("%2C", ",");
+        let mut query = format!("private={}", self.is_private);
+        // The default is all nodes, or for a job's local file those that the dispatcher chooses.
+        if self.nodes != "all" {
+            query += &format!("&nodes={}", encode_value(&self.nodes).replace("%2C", ","));
+        }
         let mut request = Request {
             client,
             dispatchers: client.dispatchers().await?,
             unit: &self.unit,
             files: &self.content.files,
-            list: modes::file_list(client, &self.unit, &self.content, &self.nodes).await?,
-            query: format!("nodes={nodes}&private={}", self.is_private),
+            list: modes::file_list(client, &self.unit, &self.content).await?,
+            query,
             id: format!("{:032x}", rand::random::<u128>()),
             list_timeout: self.list_timeout() + client.timeout(),
             deadline: Instant::now() + self.timeout,

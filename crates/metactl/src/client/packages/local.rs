@@ -12,9 +12,8 @@ use std::{
 
 use records::{
     Class, Scope, UnitId,
-    nodes::dispatcher_without,
     packages::{package_status, tree_version},
-    record::{Capability, ManifestFile},
+    record::ManifestFile,
     runs::check_package_count,
 };
 use rest_model::RunRequest;
@@ -176,7 +175,7 @@ impl RunPackages {
         let deployment = Deployment {
             unit,
             content,
-            // The dispatcher chooses the nodes. One of an earlier release takes this literally.
+            // The dispatcher chooses the nodes.
             nodes: "all".to_owned(),
             timeout: (TIMEOUT + Duration::from_secs(bytes / MIN_BYTES_PER_SECOND)).min(MAX_TIMEOUT),
             waits: true,
@@ -208,17 +207,13 @@ impl RunPackages {
         }
     }
 
-    /// Deploys the files if `check` succeeds, which gets the parameter `to-upload`. The check is left out while a
-    /// dispatcher lacks the capability for it.
+    /// Deploys the files if `check` succeeds, which gets the parameter `to-upload`.
     pub async fn deploy<T>(
         &self,
         client: Client<'_>,
-        capability: Capability,
         check: impl AsyncFnOnce(Option<String>) -> Result<T, Failure>,
     ) -> Result<(), Failure> {
-        if self.missing().next().is_some()
-            && dispatcher_without(&client.load(Scope::nodes()).await?, capability)?.is_none()
-        {
+        if self.missing().next().is_some() {
             Box::pin(check(self.to_upload())).await?;
         }
         self.upload(client).await

@@ -28,7 +28,7 @@ impl FileOwner {
         if owner.team.is_none() {
             owner.user = match client.whoami().await {
                 Ok((_, caller)) => caller.user,
-                // The dispatcher is too old, or the next request reports what is wrong with the credential.
+                // The next request reports what is wrong with the credential.
                 Err(failure) if failure.code == FAILED => None,
                 Err(failure) => return Err(failure),
             };

@@ -32,10 +32,6 @@ use crate::{
 /// Interval between reads of the deployment's records.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How often the list is sent if nodes without support for file modes reject it. An older dispatcher picks the
-/// coordinator at random.
-const COORDINATOR_TRIES: usize = 50;
-
 /// A create request. Its id makes every step idempotent.
 pub struct Request<'a> {
     pub client: Client<'a>,
@@ -198,31 +194,23 @@ impl Request<'_> {
 
     async fn send_list(&self) -> Result<Listed, Failure> {
         let path = format!("{}?{}&request={}", path_of(self.unit), self.query_with_timeout(), self.id);
-        for _ in 0..COORDINATOR_TRIES {
-            let sent = self.dispatchers.send(Method::PUT, &path, true, async |it| {
-                Ok(it.timeout(self.list_timeout).json(&self.list))
-            });
-            let reply = Reply::read(sent.await?).await;
-            if let Some(error) = &reply.broken {
-                return Err(Failure::unavailable(format!("{error}; {}", status_hint(self.unit))));
-            }
-            if reply.status == StatusCode::ACCEPTED {
-                return reply.parse().map(Listed::Begun);
-            }
-            if reply.status.is_success() {
-                // An older node reports a lost package with status 200.
-                let status: PackageStatus = reply.parse()?;
-                return Ok(if status.status == "LOST" { Listed::Lost } else { Listed::Exists(status) });
-            }
-            match reply.failure() {
-                failure if failure.has_code(Class::UnitNotReady.code()) => return Ok(Listed::Lost),
-                failure if crate::client::compat::lacks_file_modes(&failure.to_string()) => {}
-                failure => return Err(failure),
-            }
+        let sent = self
+            .dispatchers
+            .send(Method::PUT, &path, true, async |it| Ok(it.timeout(self.list_timeout).json(&self.list)));
+        let reply = Reply::read(sent.await?).await;
+        if let Some(error) = &reply.broken {
+            return Err(Failure::unavailable(format!("{error}; {}", status_hint(self.unit))));
         }
-        let text =
-            "the dispatcher chose no node that supports executable files and empty directories: upgrade it";
-        Err(Failure::failed(text))
+        if reply.status == StatusCode::ACCEPTED {
+            return reply.parse().map(Listed::Begun);
+        }
+        if reply.status.is_success() {
+            return reply.parse().map(Listed::Exists);
+        }
+        match reply.failure() {
+            failure if failure.has_code(Class::UnitNotReady.code()) => Ok(Listed::Lost),
+            failure => Err(failure),
+        }
     }
 
     /// Returns the query with the time that is left until the deadline.

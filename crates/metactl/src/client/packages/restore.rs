@@ -28,14 +28,7 @@ pub async fn restore(
     let path = format!("{}?{query}", path_of(unit));
     let response = dispatchers
         .call(Method::PUT, &path, true, async |request| Ok(request.multipart(form(files)).timeout(timeout)));
-    let status: PackageStatus = parse(response.await?).await?;
-    if status.status == "LOST" {
-        return Err(Failure::failed(format!(
-            "{unit} is LOST, and the coordinating node is too old to restore it: upgrade the nodes, or remove the \
-             package and create it again"
-        )));
-    }
-    Ok(status)
+    parse(response.await?).await
 }
 
 /// Builds the upload form. Files are opened lazily, because a package may have more files than the open file limit.

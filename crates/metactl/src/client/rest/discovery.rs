@@ -32,12 +32,11 @@ impl Client<'_> {
         if !globals.dispatchers.is_empty() {
             return Dispatchers::configured(globals);
         }
-        let (upgraded, others) = live(globals, Capability::PLACEMENT).await?;
-        if upgraded.is_empty() && others.is_empty() {
+        let (urls, _) = live(globals, |_| true).await?;
+        if urls.is_empty() {
             return Err(Failure::unavailable(NO_DISPATCHER));
         }
-        // Upgraded dispatchers come first: only they record what a job or a package requires of its node.
-        Dispatchers::new(globals, [upgraded, others].concat())
+        Dispatchers::new(globals, urls)
     }
 
     /// Returns the URLs of the dispatchers that a replica has last known. It needs no quorum.
@@ -66,7 +65,7 @@ impl Client<'_> {
         what: &str,
     ) -> Result<Dispatchers, Failure> {
         let globals = self.globals;
-        let (upgraded, others) = live(globals, capability).await?;
+        let (upgraded, others) = live(globals, |node| node.capabilities().contains(capability)).await?;
         let is_configured = !globals.dispatchers.is_empty();
         if is_configured && others.is_empty() {
             return Dispatchers::configured(globals);
@@ -149,12 +148,14 @@ impl Dispatchers {
     }
 }
 
-/// Returns the URLs of the live dispatchers that have `capability`, and those of the others.
-async fn live(globals: &Globals, capability: Capability) -> Result<(Vec<String>, Vec<String>), Failure> {
+/// Returns the URLs of the live dispatchers that pass `is_upgraded`, and those of the others.
+async fn live(
+    globals: &Globals,
+    is_upgraded: impl Fn(&Node) -> bool,
+) -> Result<(Vec<String>, Vec<String>), Failure> {
     let (mut upgraded, mut others) = (Vec::new(), Vec::new());
     for (_, node) in globals.client().load(Scope::nodes()).await?.all::<NodeKey>()? {
-        let is_upgraded = node.capabilities().contains(capability);
-        if is_upgraded { &mut upgraded } else { &mut others }.extend(url_of(globals, &node));
+        if is_upgraded(&node) { &mut upgraded } else { &mut others }.extend(url_of(globals, &node));
     }
     if upgraded.is_empty()
         && others.is_empty()

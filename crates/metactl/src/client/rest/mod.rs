@@ -40,7 +40,7 @@ use crate::{
     tls::Credentials,
 };
 
-/// The route that serves records. Dispatchers of earlier releases do not have it.
+/// The route that serves records.
 const RECORDS: &str = "/records";
 
 /// The dispatchers of one cluster.

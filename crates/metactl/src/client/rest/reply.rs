@@ -5,7 +5,7 @@ use rest_model::{ErrorCode, ErrorResponse};
 use serde::de::DeserializeOwned;
 
 use super::{innermost_error, outcome::MayBeApplied, proxy};
-use crate::{client::compat, exit::Failure};
+use crate::exit::Failure;
 
 /// A response that was read completely, for a caller that needs the body of an error too.
 pub struct Reply {
@@ -49,9 +49,9 @@ impl Reply {
         }
         let (text, reason) = match self.parse::<ErrorResponse>() {
             Ok(error) => (error.errors.join(" "), error.reason),
-            Err(_) => (compat::single_error(&self.body).unwrap_or_else(|| self.body.clone()), None),
+            Err(_) => (self.body.clone(), None),
         };
-        let code = self.code.clone().or(reason).or_else(|| compat::code_of(&text).map(str::to_owned));
+        let code = self.code.clone().or(reason);
         let (status, text) = (self.status.as_u16(), text.trim());
         let text = if text.is_empty() { format!("HTTP status {status}") } else { text.to_owned() };
         marked(Failure::of_http(status, text).with_error_code(code), self.may_be_applied.as_ref())
@@ -100,21 +100,15 @@ mod tests {
 
     #[test]
     fn the_message_is_found_in_every_form() {
-        for (body, text) in [
-            (r#"{"errors": ["a", "b"]}"#, "a b"),
-            (r#"{"error": "c"}"#, "c"),
-            ("d\n", "d"),
-            ("", "HTTP status 502"),
-        ] {
+        for (body, text) in [(r#"{"errors": ["a", "b"]}"#, "a b"), ("d\n", "d"), ("", "HTTP status 502")] {
             assert_eq!(failure(None, body).to_string(), text);
         }
     }
 
     #[test]
-    fn the_code_comes_from_the_header_the_body_or_a_released_text() {
+    fn the_code_comes_from_the_header_or_the_body() {
         assert!(failure(Some("COORDINATOR_LOST"), r#"{"errors": ["reworded"]}"#).is_node_lost());
         assert!(failure(None, r#"{"errors": ["x"], "reason": "NO_SOURCE"}"#).has_code("NO_SOURCE"));
-        assert!(failure(None, r#"{"errors": ["x; outcome unknown: check GET /icp/a/1"]}"#).is_node_lost());
         assert!(!failure(None, r#"{"errors": ["x"]}"#).is_node_lost());
     }
 }

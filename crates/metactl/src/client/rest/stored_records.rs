@@ -44,8 +44,7 @@ impl Dispatchers {
         let url = url.rsplit_once(RECORDS).map_or(url.as_str(), |(base, _)| base);
         let unsupported = || {
             Failure::unsupported(format!(
-                "{url} does not serve {RECORDS}: check the URL; for a dispatcher of an earlier release, pass \
-                 --endpoints instead"
+                "{url} does not serve {RECORDS}: check the URL, or pass --endpoints instead"
             ))
         };
         let response = match success(response).await {

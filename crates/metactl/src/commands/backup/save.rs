@@ -32,7 +32,7 @@ use crate::commands::maintenance::snapshot::{Download, Format};
 use crate::{
     cli::Globals,
     client::{Dispatchers, PackageFile},
-    exit::{CONFLICT, CommandResult, Failure},
+    exit::{CommandResult, Failure},
     show,
     store::Store,
 };
@@ -202,15 +202,10 @@ impl Attempt<'_> {
             None => self.dispatchers.insert(self.globals.client().dispatchers().await?),
         };
         let hash = file.blake3.to_string();
-        let wanted =
-            PackageFile { unit: &package.unit, op: None, path: &file.path, size: file.size, hash: &hash };
-        match dispatchers.download_into(&wanted, to).await {
-            // The package is being removed. Earlier releases reject `op`, so it is sent only now.
-            Err(failure) if failure.code == CONFLICT => {
-                dispatchers.download_into(&PackageFile { op: Some(&package.op), ..wanted }, to).await
-            }
-            downloaded => downloaded,
-        }
+        // With `op`, a package that is being removed is served too.
+        let op = Some(package.op.as_str());
+        let wanted = PackageFile { unit: &package.unit, op, path: &file.path, size: file.size, hash: &hash };
+        dispatchers.download_into(&wanted, to).await
     }
 }
 

@@ -94,12 +94,6 @@ pub(super) async fn push(
             Some(Outcome::Stopped) => ("stopped", "; it is stopped, and loads them when it starts"),
             Some(Outcome::Frozen) => ("copied", "; it cannot report them while the cluster is frozen"),
             Some(Outcome::Revoked) => ("revoked", "; its own certificate is revoked"),
-            Some(Outcome::Unreported) => {
-                let reason =
-                    "it has the files, but its release does not report them: upgrade it, or pass --no-wait";
-                failures.push((process, reason.to_owned()));
-                continue;
-            }
             Some(Outcome::Pending(reason)) => {
                 failures.push((process, reason));
                 continue;

@@ -1,10 +1,7 @@
 //! Checks the teams, and the settings of single sign-on.
 
-use records::keys::{DeploymentKey, JobKey, LoginRuleKey, ScheduleKey};
-use records::logins::provider_key;
-use records::nodes::dispatcher_without;
+use records::keys::{DeploymentKey, JobKey, ScheduleKey};
 use records::ownership::Owned as _;
-use records::record::Capability;
 use records::teams::{self, Teams};
 use records::{Scope, View, rights};
 
@@ -32,29 +29,12 @@ pub async fn check_teams(store: &RawStore, view: &View) -> Result<Vec<String>, F
             Some(_) => {}
         }
     }
-    if let Some(dispatcher) = dispatcher_without(view, Capability::START_STATE)? {
-        for (DeploymentKey { name }, record) in view.all::<DeploymentKey>()? {
-            if record.state_name(&name) != name {
-                warnings.push(format!("dispatcher {dispatcher} does not know the state directory of deployment {name}: upgrade or stop it"));
-            }
-        }
-    }
-    if let Some(name) = dispatcher_without(view, Capability::TEAMS)?.filter(|_| !all.is_empty()) {
-        warnings.push(format!("dispatcher {name} does not enforce teams: upgrade or stop it"));
-    }
     Ok(warnings.iter().map(|warning| show::one_line(warning)).collect())
 }
 
-/// Returns warnings about settings that miss their target, and about dispatchers that keep withdrawn rights.
-pub async fn check_rights(store: &RawStore, nodes: &View) -> Result<Vec<String>, Failure> {
-    let view = load_from(store, rights::scope()).await?;
-    let mut warnings = rights::warnings(&view)?;
-    let has_logins = view.created_at(&provider_key())?.is_some() || !view.keys::<LoginRuleKey>()?.is_empty();
-    if let Some(name) = dispatcher_without(nodes, Capability::IDENTITIES)?
-        && has_logins
-    {
-        warnings.push(format!("dispatcher {name} keeps withdrawn roles in sessions, and ties no name to an account: upgrade or stop it"));
-    }
+/// Returns warnings about settings that miss their target.
+pub async fn check_rights(store: &RawStore) -> Result<Vec<String>, Failure> {
+    let warnings = rights::warnings(&load_from(store, rights::scope()).await?)?;
     Ok(warnings.iter().map(|warning| show::one_line(warning)).collect())
 }
 

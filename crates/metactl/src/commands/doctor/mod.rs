@@ -94,7 +94,7 @@ impl Doctor {
         warnings.extend(or_unchecked("Flink clusters", check_flink_clusters(store).await));
         warnings.extend(or_unchecked("witnesses", check_witnesses(globals, &view).await));
         warnings.extend(or_unchecked("teams", access::check_teams(store, &view).await));
-        warnings.extend(or_unchecked("rights", access::check_rights(store, &view).await));
+        warnings.extend(or_unchecked("rights", access::check_rights(store).await));
         let has_secrets = has_secrets(store).await.unwrap_or_else(|failure| {
             warnings.extend(or_unchecked("secrets", Err(failure)));
             false

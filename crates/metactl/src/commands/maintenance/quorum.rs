@@ -178,11 +178,7 @@ async fn request_status(globals: &Globals, endpoint: &str) -> Result<Response<pb
 }
 
 fn security_of(response: &Response<pb::StatusResponse>) -> Option<SecurityStatus> {
-    match response.metadata().get(SECURITY_HEADER) {
-        Some(header) => serde_json::from_slice(header.as_bytes()).ok(),
-        // A replica of an earlier release has no TLS.
-        None => (!response.get_ref().program_version.is_empty()).then(SecurityStatus::default),
-    }
+    serde_json::from_slice(response.metadata().get(SECURITY_HEADER)?.as_bytes()).ok()
 }
 
 fn settings_of(response: &Response<pb::StatusResponse>) -> Option<Settings> {

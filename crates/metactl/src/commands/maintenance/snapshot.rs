@@ -70,16 +70,14 @@ impl Format {
         }
     }
 
-    /// Checks the first chunk of a snapshot, because etcd and older replicas ignore the requested format.
+    /// Checks the first chunk of a snapshot, because etcd ignores the requested format.
     fn check(self, endpoint: &str, first_chunk: &[u8]) -> Result<(), Failure> {
-        let why = match (self, first_chunk.starts_with(b"metastore snapshot")) {
-            (Self::Native, true) | (Self::Etcd, false) => return Ok(()),
-            (Self::Native, false) => {
-                "did not send a native snapshot: if it is etcd, use snapshot save --format etcd"
-            }
-            (Self::Etcd, true) => "cannot write snapshots in etcd's format: upgrade this replica",
-        };
-        Err(Failure::failed(format!("{endpoint} {why}")))
+        if matches!(self, Self::Etcd) || first_chunk.starts_with(b"metastore snapshot") {
+            return Ok(());
+        }
+        Err(Failure::failed(format!(
+            "{endpoint} did not send a native snapshot: if it is etcd, use snapshot save --format etcd"
+        )))
     }
 }
 

@@ -6,9 +6,8 @@ use super::rewrite;
 use crate::deployments::decision::{JobDecision, KillReason, Maintenance};
 use crate::deployments::draft::Draft;
 use crate::jobs::{send, store_cancel_request};
-use crate::nodes;
 use crate::plan::TxnBuilder;
-use crate::record::{Application, Capability, CurrentJob, Goal, Job, JobPhase, NextJob, SnapshotAction};
+use crate::record::{Application, CurrentJob, Goal, Job, JobPhase, NextJob, SnapshotAction};
 use crate::refusal::Rejection;
 use crate::runs::{Admission, admit_run};
 
@@ -134,12 +133,10 @@ impl Draft<'_> {
         ));
         let mut record = job.value.clone();
         record.spec.parallelism = parallelism;
-        // The owner then removes the TaskManagers that have become empty. With an earlier release, the last ones go at once.
-        let releases_empty = nodes::has_capable_owner(self.view, job, Capability::AUTOSCALING)?
-            && nodes::dispatcher_without(self.view, Capability::AUTOSCALING)?.is_none();
+        // The owner then removes the TaskManagers that have become empty.
         record.set_application(job.application().map(|application| {
             let slots = application.slots_for(job.spec.parallelism).max(parallelism);
-            Application { slots: if releases_empty { slots } else { 0 }, ..application }
+            Application { slots, ..application }
         }));
         Ok(rewrite(&current.job, job, &record))
     }

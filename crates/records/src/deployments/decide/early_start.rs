@@ -18,8 +18,7 @@ use crate::deployments::situation::Situation;
 use crate::deployments::timers::Moment;
 use crate::jobs::{owned_jobs, why_unplaceable};
 use crate::keys::{FlinkApplicationKey, JobKey};
-use crate::nodes;
-use crate::record::{Capability, CurrentJob, Goal, Hold, Job, JobRole, NextJob};
+use crate::record::{CurrentJob, Goal, Hold, Job, JobRole, NextJob};
 use crate::refusal::Rejection;
 use crate::runs::template::run_fields;
 use crate::runs::{Admission, new_job};
@@ -107,9 +106,7 @@ impl Situation<'_> {
             // Until main() has created the current job, there is no processing to keep up and no state to compare.
             && job.is_created()
             // A job that has never been healthy is not worth protecting, and the upgrade may be its fix.
-            && current.phase.is_healthy()
-            // Any dispatcher may take the next step, and an older one would neither release nor cancel a held job.
-            && nodes::dispatcher_without(self.view, Capability::STANDBY)?.is_none())
+            && current.phase.is_healthy())
     }
 
     /// Admits the next job as a held job, or as a check if it cannot run beside the current one, or declines both.
@@ -158,10 +155,7 @@ impl Situation<'_> {
         };
         let is_restart =
             program(current.generation) == program(self.record.desired) && self.record.start.is_none();
-        Ok(!is_restart
-            && jvm_port(&check.spec.configuration).is_none()
-            && nodes::dispatcher_without(self.view, Capability::GRAPHS)?.is_none()
-            && self.fits_soon(live, check)?)
+        Ok(!is_restart && jvm_port(&check.spec.configuration).is_none() && self.fits_soon(live, check)?)
     }
 
     /// True if the check fits now, or if it fits on idle nodes and some held job or check occupies capacity. Capacity is

@@ -24,7 +24,7 @@ impl Draft<'_> {
             return;
         }
         let earlier = |kind| before.iter().find(|problem| problem.kind == kind);
-        let mut problems = job.map(|job| self.situation().problems_of(job)).unwrap_or_default();
+        let mut problems = job.map(Job::problems).unwrap_or_default();
         // A new job ends a stall only with its first checkpoint.
         if !record.current.as_ref().is_some_and(|current| current.phase.is_healthy()) {
             problems.extend(earlier(ProblemKind::StalledCheckpoints).cloned());

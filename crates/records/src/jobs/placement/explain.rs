@@ -1,7 +1,6 @@
 //! Says why no node takes a job.
 //!
-//! Do not reword the reasons for jobs without resources. A dispatcher of an earlier release overwrites a reason that
-//! differs from its own. [`crate::record::display_wait_reason`] rewords them for users.
+//! Release 0.6.0 recognizes parts of these texts, so [`crate::record::display_wait_reason`] rewords them for users.
 
 use super::fleet::Fleet;
 use super::queue::{Cause, LineKey};
@@ -74,18 +73,16 @@ pub(super) fn has_same_words(one: &str, other: &str) -> bool {
 
 fn no_capable_node(required: &Capabilities) -> String {
     let advice = if required.contains(Capability::CHECKS) {
-        "a check needs an upgraded node whose every Flink has the current plugin"
+        "a check needs a node whose every Flink has the current plugin"
     } else if required.contains(Capability::HELD_JOBS) || required.contains(Capability::STANDBY_JOB_MANAGERS)
     {
         "every Flink of a node needs the current plugin, and no fixed port in its configuration"
-    } else if required.contains(Capability::STANDBY) {
-        "standby needs an upgraded node with engine.flink.home and engine.flink.state-dir"
     } else if required.contains(Capability::FLINK_APPLICATIONS) {
         "set engine.flink.home and engine.flink.state-dir on a node, and run integrations/flink-ha/install.sh there"
     } else if required.contains(Capability::FLINK_SCRIPTS) {
         "a script needs a node with engine.flink.home, on which integrations/flink-ha/install.sh was run"
     } else if required.contains(Capability::FLINK_CLIENT) {
-        "under engine flink, JVM options and environment variables need an upgraded node with engine.flink.home"
+        "under engine flink, JVM options and environment variables need a node with engine.flink.home"
     } else {
         "upgrade a node"
     };

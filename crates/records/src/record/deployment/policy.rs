@@ -95,8 +95,8 @@ impl DeploymentPolicy {
     }
 }
 
-/// The settings that the first release with deployments erases from a stored policy. The record has a copy of them at its
-/// top level. The patterns below have no `..`, so that a new setting does not compile until it is here too.
+/// A copy of some settings at the top level of the record. The first release with deployments erased them from a stored
+/// policy, so its data has only the copy. It is still written because release 0.6.0 overwrites the policy with it.
 #[derive(Serialize, Deserialize)]
 pub(super) struct LaterSettings {
     #[serde(default, skip_serializing_if = "is_default")]
@@ -118,13 +118,6 @@ pub(super) struct LaterSettings {
 impl LaterSettings {
     pub fn of(policy: DeploymentPolicy) -> Self {
         let DeploymentPolicy {
-            upgrade_mode: _,
-            health_timeout: _,
-            healthy_after: _,
-            savepoint_interval: _,
-            savepoint_keep: _,
-            savepoint_dir: _,
-            extra: _,
             savepoint_format,
             restore_timeout,
             prune_state_after,
@@ -132,6 +125,7 @@ impl LaterSettings {
             restart_after_stall,
             start_early,
             autoscale,
+            ..
         } = policy;
         Self {
             savepoint_format,
@@ -144,24 +138,16 @@ impl LaterSettings {
         }
     }
 
+    /// Fills in the settings that `policy` lacks.
     pub fn apply_to(self, policy: DeploymentPolicy) -> DeploymentPolicy {
-        let Self {
-            savepoint_format,
-            restore_timeout,
-            prune_state_after,
-            stall_timeout,
-            restart_after_stall,
-            start_early,
-            autoscale,
-        } = self;
         DeploymentPolicy {
-            savepoint_format,
-            restore_timeout,
-            prune_state_after,
-            stall_timeout,
-            restart_after_stall,
-            start_early,
-            autoscale,
+            savepoint_format: policy.savepoint_format.or(self.savepoint_format),
+            restore_timeout: policy.restore_timeout.or(self.restore_timeout),
+            prune_state_after: policy.prune_state_after.or(self.prune_state_after),
+            stall_timeout: policy.stall_timeout.or(self.stall_timeout),
+            restart_after_stall: policy.restart_after_stall.or(self.restart_after_stall),
+            start_early: policy.start_early.or(self.start_early),
+            autoscale: policy.autoscale.or(self.autoscale),
             ..policy
         }
     }

@@ -70,9 +70,10 @@ pub(super) struct StoredDeployment {
 #[serde(rename_all = "kebab-case")]
 enum StoredState {
     Empty,
-    /// The first release requires `probes`, with which it guessed later checkpoints.
     At {
         path: String,
+        /// Unused, but release 0.6.0 cannot parse a record without it.
+        #[serde(default)]
         probes: u32,
     },
     Missing(String),

@@ -273,7 +273,7 @@ fields!(Job with Creator, Options {
     "code": Option<RunCode> => pub code, pub(crate) set_code;
     /// Returns what the job's node has found wrong with it, although that did not prevent its start.
     "warning": Option<&str> => pub warning, pub(crate) set_warning;
-    /// The capabilities that the job's JAR and packages require.
+    /// The capabilities that admission has found the job's program to require.
     "requires": Capabilities => pub(in crate::record) stored_requirements, pub(in crate::record) set_stored_requirements;
     /// Whether main() was started for a Flink cluster and no owner has seen it return or fail.
     "main_pending": bool => pub is_main_pending, pub(crate) set_main_pending;

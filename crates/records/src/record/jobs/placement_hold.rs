@@ -1,16 +1,12 @@
-//! Stores a job that requires capabilities in a form that dispatchers of earlier releases do not place.
+//! Reads a job that was stored with a *hold*.
 //!
-//! Those dispatchers do not know its needs and would choose any node, and a node claims whatever is placed on it. They
-//! do honor `pause_ms`, the restart delay. So such a job is stored with a delay that never ends, and with its real
-//! delay in another field. Earlier releases can still read, list, cancel and delete it. The hold exists only in the
-//! stored form: a [`Job`] in memory always has its real delay.
+//! Releases up to 0.6.0 hid a job that requires capabilities from the dispatchers that knew none. They stored it with a
+//! restart delay that never ends, and with its real delay in another field. A [`Job`] in memory has its real delay.
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::job::Job;
-use crate::record::fields;
-use crate::record::{Capabilities, Capability};
 
 /// The stored `pause_ms` of a held job: the largest integer that every JSON parser reads exactly.
 const HOLD_MS: u64 = (1 << 53) - 1;
@@ -23,17 +19,7 @@ const REAL_PAUSE: &str = "real_pause_ms";
 // `Job::serialize` and `Job::deserialize` below are the inherent functions that `#[serde(remote = "Self")]` derives.
 impl Serialize for Job {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let required = if self.state.is_terminal() { Capabilities::default() } else { self.requirements() };
-        if required.is_empty() {
-            return Job::serialize(self, serializer);
-        }
-        let is_later = [Capability::RESOURCES, Capability::SECRETS, Capability::DEPLOYMENTS]
-            .into_iter()
-            .any(|it| required.contains(it));
-        let hold_ms = if is_later { LATER_HOLD_MS } else { HOLD_MS };
-        let mut held = self.clone();
-        fields::set(&mut held.extra, REAL_PAUSE, &held.pause_ms.replace(hold_ms));
-        Job::serialize(&held, serializer)
+        Job::serialize(self, serializer)
     }
 }
 

@@ -29,7 +29,7 @@ impl Fault {
         Self(format!("flink-{line}").into())
     }
 
-    /// That installation has the plugin of an earlier release.
+    /// That installation has the plugin of an earlier release, and so starts no applications.
     pub fn old_plugin(line: &str) -> Self {
         Self(format!("plugin-{line}").into())
     }
@@ -104,6 +104,12 @@ impl Node {
     /// cluster without any Java places its jobs, so that they fail with a message.
     pub(crate) fn failed_tests(&self, java_is_needed: bool) -> BTreeMap<String, String> {
         let mut faults = self.faults();
+        // An old plugin keeps the same jobs away as a Flink that does not start.
+        for (name, text) in faults.clone() {
+            if let Some(line) = name.strip_prefix("plugin-") {
+                faults.entry(Fault::flink(line).to_string()).or_insert(text);
+            }
+        }
         let counts_java = java_is_needed || self.java.is_some();
         faults.retain(|name, _| {
             name.starts_with("flink-")

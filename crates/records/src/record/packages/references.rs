@@ -4,7 +4,6 @@ use meta_client::{Extra, Record};
 use serde::{Deserialize, Serialize};
 
 use crate::names::{TriggerId, UnitId};
-use crate::record::Capabilities;
 use crate::record::fields::fields;
 
 /// `/icp/pin/<name>/<version>/<job>`: lets an admitted job start and restart on a package, even during a safe removal.
@@ -94,7 +93,4 @@ pub struct Jar {
     pub extra: Extra,
 }
 
-fields!(Jar with Creator {
-    /// Returns the capabilities that a node needs to run this JAR.
-    "requires": Capabilities => pub requirements, pub(in crate::record) set_requirements;
-});
+fields!(Jar with Creator {});

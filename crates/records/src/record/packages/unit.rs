@@ -3,8 +3,8 @@
 use meta_client::Extra;
 use serde::{Deserialize, Serialize};
 
+use crate::record::NodeRef;
 use crate::record::fields::fields;
-use crate::record::{Capabilities, NodeRef};
 
 /// The state of a package in the cluster. Once it is PURGING, the package never becomes READY again.
 #[derive(
@@ -115,10 +115,8 @@ pub struct Unit {
 }
 
 fields!(Unit with Creator {
-    /// Returns the capabilities that a node needs to hold this package. Admission copies them into each job on it.
-    "requires": Capabilities => pub requirements, pub(in crate::record) set_requirements;
     /// True if the manifest says which files are executable and which directories are empty, even if none is. False for
-    /// a package from a source without that information: a multipart body, or an older client or node.
+    /// a package from a source without that information: a multipart body, or an earlier release.
     "records_modes": bool => pub records_modes, pub(crate) set_records_modes;
     /// True for a job's local file that more than one submission has sent.
     "reused": bool => pub is_reused, pub(crate) set_reused;

@@ -115,11 +115,6 @@ impl RunOptions {
         self.priority.unwrap_or(DEFAULT_PRIORITY)
     }
 
-    /// True if an option needs a node with the capability `resources`.
-    pub fn needs_resources(&self) -> bool {
-        self.memory.is_some() || self.cpus.is_some() || self.time_limit.is_some() || !self.require.is_empty()
-    }
-
     /// Returns every option by its JSON name. A token stores all, so that an absent one is known to be unrecorded.
     pub fn fields(&self) -> Extra {
         match serde_json::json!(self) {

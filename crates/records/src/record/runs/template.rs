@@ -18,7 +18,7 @@ pub struct RunTemplate {
     pub options: RunOptions,
     /// The job's specification, with every default and `latest` resolved.
     pub spec: JobSpec,
-    /// The capabilities that the JAR requires of a node.
+    /// The capabilities that the program requires of a node.
     pub requires: Capabilities,
     /// The JAR's file name, or the entry class of a run without a JAR.
     pub jar_name: String,

@@ -162,7 +162,7 @@ fn the_stored_forms_of_a_check_are_pinned() {
     ];
     let record: Deployment = from_bytes(stored[0].as_bytes()).unwrap();
     let job: Job = from_bytes(stored[1].as_bytes()).unwrap();
-    assert_eq!([to_bytes(&record), to_bytes(&job)], stored.map(str::trim_end));
+    assert_eq!([to_bytes(&record), to_bytes(&job)], stored.map(crate::world::without_hold));
     assert!(job.role() == JobRole::Check && job.state_check().unwrap().writer_dir.is_some());
 }
 

@@ -31,7 +31,7 @@ pub struct Config {
     pub checkpoints_kept: u64,
     pub is_application: bool,
     pub is_adaptive: bool,
-    /// True if our Flink plugin can hold a job back for an early start. The plugin of an earlier release cannot.
+    /// True if the node can hold a job back for an early start. One whose Flink has a fixed port cannot.
     pub holds_jobs: bool,
     pub mode: UpgradeMode,
     /// True if the state is on a file system. Otherwise it is in object storage, which no node can read.
@@ -122,16 +122,7 @@ pub fn key() -> DeploymentKey {
 fn flink_node(world: &World, flink_versions: &[&str], config: Config) -> Proc {
     let server = world.server("n");
     let mut record = node(&[Role::Jobmaster], DEFAULT_SLOTS, &format!("n-{}", server.lease));
-    let (mut capabilities, mut offer) = (
-        Capabilities::from_iter([
-            Capability::AUTOSCALING,
-            Capability::DEPLOYMENTS,
-            Capability::RESOURCES,
-            Capability::SAMPLES,
-            Capability::START_STATE,
-        ]),
-        Offer::default(),
-    );
+    let (mut capabilities, mut offer) = (Capabilities::default(), Offer::default());
     flink_versions.iter().for_each(|line| capabilities.insert_flink(line));
     if config.holds_jobs {
         capabilities.insert(Capability::HELD_JOBS);
@@ -146,16 +137,6 @@ fn flink_node(world: &World, flink_versions: &[&str], config: Config) -> Proc {
     server
 }
 
-fn dispatcher(world: &World) -> Proc {
-    let dispatcher = world.dispatcher("d");
-    let mut record = node(&[Role::Dispatcher], 0, &format!("d-{}", dispatcher.lease));
-    record.advertise(Capability::STANDBY);
-    record.advertise(Capability::GRAPHS);
-    record.advertise(Capability::AUTOSCALING);
-    world.must(|view| nodes::update(view, &dispatcher.me, &record));
-    dispatcher
-}
-
 impl Model {
     pub fn new() -> Self {
         Self::with_config(Config::default())
@@ -164,7 +145,7 @@ impl Model {
     pub fn with_config(config: Config) -> Self {
         let (world, flink_versions) =
             (World { full_checks: FullChecks::EveryNthRevision(32), ..World::default() }, vec!["1.20"]);
-        let (node, dispatcher) = (flink_node(&world, &flink_versions, config), dispatcher(&world));
+        let (node, dispatcher) = (flink_node(&world, &flink_versions, config), world.dispatcher("d"));
         let (program, mut policy) = (world.package("p:1", &node, "x"), DeploymentPolicy::default());
         policy.upgrade_mode = config.mode;
         let mut flink = Flink::new(config, world.kv.clone());
@@ -357,7 +338,7 @@ impl Model {
     /// Kills the dispatcher and starts a new one.
     pub fn kill_dispatcher(&mut self) {
         self.world.kill(&self.dispatcher);
-        self.dispatcher = dispatcher(&self.world);
+        self.dispatcher = self.world.dispatcher("d");
     }
 
     /// Kills the node, with an application's JobManager, and starts a new one.
@@ -395,7 +376,7 @@ impl Model {
             self.world.must(|view| frozen::give_up(view, &request));
         }
         self.node = flink_node(&self.world, &self.flink_versions, self.flink.config);
-        self.dispatcher = dispatcher(&self.world);
+        self.dispatcher = self.world.dispatcher("d");
     }
 
     /// Advances time by a second, and takes one step of each reconciler and one of the job's owner.

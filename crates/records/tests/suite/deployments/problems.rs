@@ -5,11 +5,9 @@ use meta_client::record::{from_bytes, to_bytes};
 use records::deployments::{Change, DeploymentHealth, Status};
 use records::jobs::report_problems;
 use records::keys::JobOwnerKey;
-use records::nodes;
-use records::record::{Capability, Deployment, Job, JobState, Problem, ProblemKind, Role, UpgradeMode};
+use records::record::{Deployment, Job, JobState, Problem, ProblemKind, UpgradeMode};
 
 use super::model::{Config, Model};
-use crate::world::{DEFAULT_SLOTS, node};
 
 fn kinds(model: &Model) -> Vec<ProblemKind> {
     model.record().problems().iter().map(|problem| problem.kind).collect()
@@ -190,21 +188,6 @@ fn a_stalled_job_is_not_restarted_from_before_its_last_savepoint() {
 }
 
 #[test]
-fn a_stall_ends_when_a_node_of_an_earlier_release_owns_the_job() {
-    let mut model = Model::running();
-    model.policy.restart_after_stall = "30s".parse().ok();
-    model.apply("v1");
-    stall(&mut model);
-    // An earlier release lacks the capability to sample a job, so it would never withdraw the stall.
-    let mut earlier = node(&[Role::Jobmaster], DEFAULT_SLOTS, &format!("n-{}", model.node.lease));
-    earlier.advertise(Capability::DEPLOYMENTS);
-    model.world.must(|view| nodes::update(view, &model.node.me, &earlier));
-    model.step_secs(60);
-    assert_eq!(model.flink.starts.len(), 1);
-    assert_eq!(model.record().health(), DeploymentHealth::Healthy);
-}
-
-#[test]
 fn the_stored_forms_of_problems_are_pinned() {
     let stored = [
         include_str!("../../../testdata/deployment-with-problems.json"),
@@ -212,7 +195,7 @@ fn the_stored_forms_of_problems_are_pinned() {
     ];
     let record: Deployment = from_bytes(stored[0].as_bytes()).unwrap();
     let job: Job = from_bytes(stored[1].as_bytes()).unwrap();
-    assert_eq!([to_bytes(&record), to_bytes(&job)], stored.map(str::trim_end));
+    assert_eq!([to_bytes(&record), to_bytes(&job)], stored.map(crate::world::without_hold));
     assert_eq!(record.health(), DeploymentHealth::Unhealthy);
     assert_eq!(record.problems(), job.problems().as_slice());
     assert_eq!(record.policy.restart_after_stall, "1m".parse().ok());

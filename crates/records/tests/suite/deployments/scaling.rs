@@ -226,7 +226,7 @@ fn the_stored_forms_of_scaling_are_pinned() {
     ];
     let record: Deployment = from_bytes(stored[0].as_bytes()).unwrap();
     let job: Job = from_bytes(stored[1].as_bytes()).unwrap();
-    assert_eq!([to_bytes(&record), to_bytes(&job)], stored.map(str::trim_end));
+    assert_eq!([to_bytes(&record), to_bytes(&job)], stored.map(crate::world::without_hold));
     assert_eq!(record.policy.autoscale, job.scaling().policy);
     assert_eq!(record.scaling().parallelism, job.scaling().status.parallelism);
     assert_eq!(job.application().unwrap().slots, record.scaling().slots);

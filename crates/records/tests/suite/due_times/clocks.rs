@@ -132,18 +132,6 @@ fn a_repeated_due_time_does_not_cancel_the_active_run() {
 }
 
 #[test]
-fn a_schedule_is_not_rewound_while_an_older_dispatcher_would_advance_it_again() {
-    let mut model = Model::new(Overlap::Allow);
-    // A clock that is ahead advances the schedule to minute 50. The real time is minute 1.
-    model.run_at_minute(50);
-    model.may_rewind = false;
-    let before = model.record();
-    model.run_at_minute(1);
-    assert_eq!(model.record(), before);
-    assert!(before.problem("s", model.now_ms).unwrap().contains("metactl schedule resume s"));
-}
-
-#[test]
 fn a_paused_schedule_that_is_ahead_resumes_in_the_present() {
     let mut model = Model::new(Overlap::Allow);
     // A clock that is ahead advances the schedule to minute 50. The real time is minute 1.

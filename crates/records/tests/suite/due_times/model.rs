@@ -6,13 +6,12 @@ use records::jobs::{self, Ending};
 use records::keys::{JobCancelKey, JobKey, ScheduleKey};
 use records::ownership::Actor;
 use records::record::{
-    Capability, Exit, Job, JobState, Overlap, PackageRef, RestartStrategy, Role, RunTemplate, Schedule,
-    SchedulePolicy,
+    Exit, Job, JobState, Overlap, PackageRef, RestartStrategy, RunTemplate, Schedule, SchedulePolicy,
 };
 use records::schedules::{self, Advance, Advanced, ScheduleChange, ScheduleChanged, ScheduleRequest};
-use records::{JobId, Plan, Rejection, View, nodes};
+use records::{JobId, Plan, Rejection, View};
 
-use crate::world::{DEFAULT_SLOTS, FullChecks, Proc, World, drive_request, job, spec, stated};
+use crate::world::{FullChecks, Proc, World, drive_request, job, spec, stated};
 
 pub const MINUTE: u64 = 60_000;
 /// 2027-01-01T00:00:00Z.
@@ -26,8 +25,6 @@ pub struct Model {
     pub program: PackageRef,
     /// The reason why the cluster admits no runs, if any.
     pub obstacle: Option<String>,
-    /// False while a dispatcher of an earlier release may advance the schedule again by its own clock.
-    pub may_rewind: bool,
     pub dispatcher: Proc,
     pub node: Proc,
     /// A counter for unique request and job ids.
@@ -47,27 +44,14 @@ impl Model {
     pub fn with_cron(overlap: Overlap, cron: &str) -> Self {
         let world = World { full_checks: FullChecks::EveryNthRevision(8), ..World::default() };
         let (node, dispatcher) = (world.server("n"), world.dispatcher("d"));
-        let mut record = crate::world::node(&[Role::Jobmaster], DEFAULT_SLOTS, &format!("n-{}", node.lease));
-        record.advertise(Capability::ENVIRONMENT);
-        world.must(|view| nodes::update(view, &node.me, &record));
         let (program, mut policy) = (world.package("p:1", &node, "x"), SchedulePolicy::default());
         policy.cron = cron.into();
         policy.overlap = overlap;
         let spec = spec(&program, 1, RestartStrategy::OnContainerLoss);
         let run =
             RunTemplate::new(stated("d"), Default::default(), spec, Default::default(), "app.jar".into());
-        let mut model = Self {
-            world,
-            now_ms: START,
-            policy,
-            run,
-            program,
-            obstacle: None,
-            may_rewind: true,
-            dispatcher,
-            node,
-            ids: 0,
-        };
+        let mut model =
+            Self { world, now_ms: START, policy, run, program, obstacle: None, dispatcher, node, ids: 0 };
         model.apply().unwrap();
         model
     }
@@ -102,7 +86,6 @@ impl Model {
         self.ids += 1;
         let mut request =
             Advance::new(Tick::new(self.dispatcher.me.clone(), self.dispatcher.lease, now_ms), job(self.ids));
-        request.may_rewind = self.may_rewind;
         request.obstacle.clone_from(&self.obstacle);
         let scope = schedules::advance_scope(&key(), &self.record(), &request).unwrap();
         assert!(scope.ranges().len() <= meta_types::limits::MAX_TXN_OPS);

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use meta_client::Record;
 use meta_client::record::{from_bytes, to_bytes};
-use records::fencing::{Permit, WitnessChoice, declare_dead, evict, note_stranded, set_fence, witnesses};
+use records::fencing::{Permit, WitnessChoice, declare_dead, evict, note_stranded, set_fence};
 use records::keys::{JobKey, JobOwnerKey, NodeKey, RunOwnerKey};
 use records::nodes::{self, Register};
-use records::record::{Capability, Fence, JobOwner, JobState, NodeDrain, Role, Witness};
+use records::record::{Fence, JobOwner, JobState, NodeDrain, Role, Witness};
 use records::time::Now;
 use records::{Class, jobs, packages};
 
@@ -37,9 +37,8 @@ fn running() -> (OneJobCluster, Proc, i64) {
 
 /// Registers a node. Its work directory is the part of `boot` before the hyphen.
 fn register(cluster: &OneJobCluster, name: &str, boot: &str) -> Proc {
-    let (lease, mut node) =
+    let (lease, node) =
         (cluster.world.kv.grant(Duration::from_secs(15)).id, node(&[Role::Jobmaster], DEFAULT_SLOTS, boot));
-    node.advertise(Capability::CORDON);
     let request = Register { name: name.into(), node, lease };
     Proc { me: cluster.world.must(|view| nodes::register(view, &request)), lease }
 }
@@ -174,13 +173,7 @@ fn ending_a_registration_releases_its_runs_and_keeps_its_lease() {
 }
 
 #[test]
-fn a_dispatcher_of_an_earlier_release_puts_the_owner_key_back_on_the_lease() {
-    // A dispatcher of an earlier release has no witness id. While one is registered, a fence gets no witnesses at all.
-    let (older, mut newer) = (node(&[Role::Dispatcher], 0, "older"), node(&[Role::Dispatcher], 0, "newer"));
-    newer.set_witness_id(Some("d/1"));
-    newer.set_rest_url("d");
-    assert_eq!(witnesses([&newer].into_iter()).map(|all| all.len()), Some(1));
-    assert_eq!(witnesses([&newer, &older].into_iter()), Some(Vec::new()));
+fn a_fence_without_witnesses_puts_the_owner_key_back_on_the_lease() {
     // A fence without witnesses attaches the owner key to the node's lease, so the key expires with that lease.
     let (cluster, first, epoch) = running();
     cluster.world.must(|view| {
@@ -193,11 +186,6 @@ fn a_dispatcher_of_an_earlier_release_puts_the_owner_key_back_on_the_lease() {
 #[test]
 fn a_cordon_moves_no_job_and_a_drain_deadline_lets_batch_jobs_stay_until_then() {
     let cluster = cluster_with_job();
-    assert_eq!(
-        cluster.world.rejection_of(|view| nodes::cordon(view, "a", 1)).class,
-        Class::WrongState,
-        "node a lacks the cordon capability"
-    );
     register(&cluster, "c", "c-1");
     let batch = cluster.world.view().get(&JobKey::new(&job(1))).unwrap().unwrap().value;
     let mut on_flink = batch.clone();

@@ -6,9 +6,9 @@ use meta_client::TypedKey;
 use meta_types::LeaseId;
 use records::index::IndexStatus;
 use records::jobs::{self, Cancel, Driven, Ending};
-use records::keys::{CopyKey, IndexStatusKey, JobKey, NodeKey, RunKey, RunOwnerKey};
+use records::keys::{CopyKey, IndexStatusKey, JobKey, RunKey, RunOwnerKey};
 use records::ownership::Actor;
-use records::record::{Capability, Exit, JobState, PackageRef};
+use records::record::{Exit, JobState, PackageRef};
 use records::runs::{self, Advance, Delete};
 use records::{JobId, Plan, Rejection, TriggerId, TxnBuilder, View};
 
@@ -38,14 +38,10 @@ impl Workload {
         let world = World { allows_replay: true, full_checks: FullChecks::Never, ..World::default() };
         let nodes = Vec::from(NODES.map(|name| world.server_with_slots(name, 1000)));
         let (dispatcher, program) = (world.dispatcher("d1"), world.package("p:1", &nodes[0], "x"));
-        // Give the second node a copy of the package, and let every process maintain the indexes.
+        // Give the second node a copy of the package.
         let view = world.view();
         let copy = |node: &str| CopyKey::new(&program.unit, &node.to_owned());
-        let mut txn = TxnBuilder::new().put(&copy("n2"), &view.get(&copy("n1")).unwrap().unwrap().value);
-        for (key, mut node) in view.all::<NodeKey>().unwrap() {
-            node.value.advertise(Capability::INDEXES);
-            txn = txn.put_leased(&key, &node.value, node.lease);
-        }
+        let txn = TxnBuilder::new().put(&copy("n2"), &view.get(&copy("n1")).unwrap().unwrap().value);
         let run_retention = world.kv.grant(RETENTION).id;
         let job_retention = world.kv.grant(RETENTION).id;
         let workload = Self {

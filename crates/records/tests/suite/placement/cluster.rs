@@ -7,8 +7,7 @@ use records::keys::{JobKey, JobOwnerKey};
 use records::ownership::Actor;
 use records::quotas::{self, Fences};
 use records::record::{
-    Capability, Caps, Encrypted, Exit, Job, JobState, Offer, PackageRef, Resources, RestartStrategy, Role,
-    RunOptions,
+    Caps, Encrypted, Exit, Job, JobState, Offer, PackageRef, Resources, RestartStrategy, Role, RunOptions,
 };
 use records::secrets::Cipher;
 use records::time::Now;
@@ -119,9 +118,6 @@ impl Cluster {
         record.started_at_ms = self.now_ms;
         record.set_labels(&[("zone".to_owned(), zone.to_owned())].into());
         record.set_sealing_key(Some(name));
-        record.advertise(Capability::RESOURCES);
-        record.advertise(Capability::SECRETS);
-        record.advertise(Capability::STANDBY);
         if let Some(version) = flink_version {
             let mut capabilities = records::record::Capabilities::default();
             capabilities.insert_flink(version);

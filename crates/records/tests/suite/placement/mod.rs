@@ -21,7 +21,7 @@ use records::{Class, TxnBuilder};
 use serde_json::{Value, json};
 
 use self::cluster::{Capacity, Cluster, FakeCipher, GIB, KNOWN_KEY, Slots};
-use crate::world::{FullChecks, NOW_MS};
+use crate::world::{FullChecks, NOW_MS, without_hold};
 
 /// Returns a cluster with one dispatcher and the node `a` in zone `x`, which has 4 GiB and 4 CPUs.
 fn with_slots(slots: u64) -> Cluster {
@@ -220,17 +220,6 @@ fn a_time_limit_from_an_older_release_keeps_its_deadline_unless_it_is_implausibl
 }
 
 #[test]
-fn a_node_of_an_earlier_release_gets_no_job_with_a_requirement() {
-    let mut cluster = Cluster::with_dispatchers(1);
-    // This node does not advertise the capability `RESOURCES`.
-    cluster.world.server("old");
-    for options in [json!({ "timeLimit": "1h" }), json!({ "cpus": 1 }), json!({ "require": { "a": "b" } })] {
-        let id = cluster.submit("u", Slots(1), options);
-        cluster.assert_waits(&id, "capabilities resources: upgrade a node");
-    }
-}
-
-#[test]
 fn each_placement_checks_access_to_a_secret_and_seals_its_current_value() {
     let mut cluster = with_slots(1);
     let put = |cluster: &Cluster, key: &str, value: &str, allowed: &[&str]| {
@@ -337,7 +326,8 @@ fn a_further_job_of_one_main_inherits_the_secrets_of_the_first() {
 /// Parses a stored record, and checks that it serializes to the same JSON.
 fn read<T: meta_client::Record>(stored: &Value) -> T {
     let record = from_bytes(stored.to_string().as_bytes()).unwrap();
-    assert_eq!(serde_json::from_slice::<Value>(&to_bytes(&record)).unwrap(), *stored);
+    let expected: Value = serde_json::from_str(&without_hold(&stored.to_string())).unwrap();
+    assert_eq!(serde_json::from_slice::<Value>(&to_bytes(&record)).unwrap(), expected);
     record
 }
 

@@ -82,7 +82,6 @@ fn a_task_manager_leaves_its_node_only_if_it_has_never_registered() {
 fn a_fault_excludes_a_node_only_for_the_jobs_that_it_affects() {
     let mut cluster = with_flink_nodes(&["2.3"]);
     set_java(&cluster, "n0", Some("/bin/java"));
-    // The `old_plugin` fault is never cleared, because it excludes no job.
     set_fault(&cluster, "n0", &Fault::old_plugin("2.3"), Some("has an old plugin"));
     set_fault(&cluster, "n0", &Fault::flink("2.3"), Some("cannot start Flink 2.3"));
     let application = submit_application(&mut cluster, Slots(1));
@@ -92,6 +91,9 @@ fn a_fault_excludes_a_node_only_for_the_jobs_that_it_affects() {
     cluster.finish(&process_job);
 
     set_fault(&cluster, "n0", &Fault::flink("2.3"), None);
+    assert_eq!(cluster.tick(), []);
+    cluster.assert_waits(&application, "no working node can take the job: node n0 has an old plugin");
+    set_fault(&cluster, "n0", &Fault::old_plugin("2.3"), None);
     set_fault(&cluster, "n0", &Fault::JAVA, Some("cannot start Java"));
     assert!(cluster.tick().contains(&application));
     let process_job = cluster.submit("u", Slots(1), json!({}));
@@ -122,7 +124,7 @@ fn an_application_with_its_own_java_uses_a_faulty_node_only_as_a_last_resort() {
     }
 }
 
-/// A dispatcher of release 0.5.0 places jobs without regard to faults, so the node must reject them itself.
+/// A fault can be newer than a placement, so the node must reject the job itself.
 #[test]
 fn a_broken_node_claims_no_job_that_is_placed_on_it() {
     let mut cluster = with_slots(&[1]);

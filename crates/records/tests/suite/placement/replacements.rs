@@ -3,7 +3,7 @@
 
 use records::applications::{self, Readiness, Tracker};
 use records::jobs::{self, Release};
-use records::keys::{JobCancelKey, JobOwnerKey, NodeKey};
+use records::keys::{JobCancelKey, JobOwnerKey};
 use records::record::{Capability, Job, JobRole};
 use records::{JobId, nodes};
 use serde_json::{Value, json};
@@ -13,19 +13,16 @@ use super::cluster::{Cluster, Slots};
 use super::read;
 use crate::world::NOW_MS;
 
-/// Returns a cluster with `count` nodes, in which every process supports standbys and replacements.
-fn with_upgraded_nodes(count: usize) -> Cluster {
+/// Returns a cluster with `count` nodes, which can run standby JobManagers.
+fn with_standby_nodes(count: usize) -> Cluster {
     let cluster = with_flink_nodes(&vec!["2.3"; count]);
-    upgrade(&cluster);
+    allow_standbys(&cluster);
     cluster
 }
 
-/// Advertises the capabilities for standbys and replacements on every live process.
-pub fn upgrade(cluster: &Cluster) {
+/// Advertises the capability for standby JobManagers on every live process.
+pub fn allow_standbys(cluster: &Cluster) {
     for (id, mut node) in nodes::live(&cluster.world.view()).unwrap() {
-        node.value.advertise(Capability::YIELDING_STANDBYS);
-        node.value.advertise(Capability::CORDON);
-        node.value.advertise(Capability::REPLACEMENTS);
         node.value.advertise(Capability::STANDBY_JOB_MANAGERS);
         cluster.world.must(|view| nodes::update(view, &id, &node));
     }
@@ -87,7 +84,7 @@ fn readiness(cluster: &Cluster, id: &JobId, registered: &str) -> Readiness {
 
 #[test]
 fn a_job_manager_moves_to_its_standby_even_if_the_quota_is_used_up() {
-    let mut cluster = with_upgraded_nodes(5);
+    let mut cluster = with_standby_nodes(5);
     let id = start_application(&mut cluster, Standbys(1));
     let node = cluster.owner(&cluster.record(&id).standby_job(&id).unwrap()).unwrap();
     assert_ne!(cluster.owner(&id).unwrap(), node);
@@ -102,7 +99,7 @@ fn a_job_manager_moves_to_its_standby_even_if_the_quota_is_used_up() {
 fn a_standby_prefers_another_zone_than_that_of_its_job_manager() {
     // Each node in turn is the only one in zone `b`.
     for node_in_zone_b in 0..8 {
-        let mut cluster = with_upgraded_nodes(8);
+        let mut cluster = with_standby_nodes(8);
         let mut zones = std::collections::BTreeMap::new();
         let servers = nodes::live_servers(&cluster.world.view()).unwrap();
         for (number, (id, mut node)) in servers.into_iter().filter(|(_, node)| node.slots > 0).enumerate() {
@@ -125,7 +122,7 @@ fn a_standby_prefers_another_zone_than_that_of_its_job_manager() {
 fn a_standby_without_capacity_or_quota_holds_back_no_other_job() {
     // One node has no capacity for the standby JobManager. Three nodes have, but then the quota is too small.
     for (nodes, quota, reason) in [(1, "100GiB", "the nodes are busy"), (3, "4GiB", "quota")] {
-        let mut cluster = with_upgraded_nodes(nodes);
+        let mut cluster = with_standby_nodes(nodes);
         cluster.set_quota("u", json!({ "memory": quota }));
         let id = start_application(&mut cluster, Standbys(1));
         cluster.assert_waits(&cluster.record(&id).standby_job(&id).unwrap(), reason);
@@ -140,7 +137,7 @@ fn is_cancelled(cluster: &Cluster, id: &JobId) -> bool {
 
 #[test]
 fn a_standby_yields_its_quota_to_another_job_and_returns_after_it() {
-    let mut cluster = with_upgraded_nodes(3);
+    let mut cluster = with_standby_nodes(3);
     cluster.set_quota("u", json!({ "memory": "6GiB" }));
     let id = start_application(&mut cluster, Standbys(1));
     let standby = cluster.record(&id).standby_job(&id).unwrap();
@@ -158,7 +155,7 @@ fn a_standby_yields_its_quota_to_another_job_and_returns_after_it() {
 
 #[test]
 fn a_job_prefers_a_node_on_which_no_standby_must_end() {
-    let mut cluster = with_upgraded_nodes(4);
+    let mut cluster = with_standby_nodes(4);
     let id = start_application(&mut cluster, Standbys(1));
     let standby = cluster.record(&id).standby_job(&id).unwrap();
     // The first two jobs fit beside the TaskManagers, although the standby's node has the most free slots. The third fits
@@ -172,7 +169,7 @@ fn a_job_prefers_a_node_on_which_no_standby_must_end() {
 
 #[test]
 fn a_standby_keeps_its_capacity_while_its_job_manager_is_being_drained() {
-    let mut cluster = with_upgraded_nodes(2);
+    let mut cluster = with_standby_nodes(2);
     let id = start_application(&mut cluster, Standbys(1));
     let standby = cluster.record(&id).standby_job(&id).unwrap();
     let [old, new] = [&id, &standby].map(|job| cluster.owner(job).unwrap());
@@ -186,29 +183,8 @@ fn a_standby_keeps_its_capacity_while_its_job_manager_is_being_drained() {
 }
 
 #[test]
-fn no_standby_is_added_while_an_older_dispatcher_would_remove_it_again() {
-    let mut cluster = with_upgraded_nodes(3);
-    let id = start_application(&mut cluster, Standbys(1));
-    // This dispatcher supports replacements, but not standbys that yield their capacity. Such a dispatcher removes the
-    // standby JobManager whenever a TaskManager is waiting.
-    let earlier = cluster.world.dispatcher("earlier").me;
-    let mut node = cluster.world.view().get(&NodeKey::new(&earlier.node)).unwrap().unwrap().value;
-    node.advertise(Capability::REPLACEMENTS);
-    cluster.world.must(|view| nodes::update(view, &earlier, &node));
-    // Make a TaskManager wait for the quota, and end the standby so that a new one is due.
-    cluster.set_quota("u", json!({ "memory": "3GiB" }));
-    kill_process(&cluster, &task_managers(&cluster, &id)[0]);
-    cluster.finish(&cluster.record(&id).standby_job(&id).unwrap());
-    settle(&mut cluster);
-    assert_eq!(cluster.record(&id).standby_job(&id), None);
-    upgrade(&cluster);
-    settle(&mut cluster);
-    assert!(cluster.record(&id).standby_job(&id).is_some());
-}
-
-#[test]
 fn a_stale_dispatcher_does_not_cancel_the_standby_of_a_dead_job_manager() {
-    let mut cluster = with_upgraded_nodes(3);
+    let mut cluster = with_standby_nodes(3);
     let id = start_application(&mut cluster, Standbys(1));
     let standby = cluster.record(&id).standby_job(&id).unwrap();
     // The standby exceeds the new quota, so a scheduler that still sees the JobManager alive plans to cancel it.
@@ -221,7 +197,7 @@ fn a_stale_dispatcher_does_not_cancel_the_standby_of_a_dead_job_manager() {
 
 #[test]
 fn a_growing_application_counts_the_quota_of_its_standby_as_free() {
-    let mut cluster = with_upgraded_nodes(3);
+    let mut cluster = with_standby_nodes(3);
     cluster.set_quota("u", json!({ "memory": "6GiB" }));
     let id = start_application(&mut cluster, Standbys(1));
     // The job graph needs 3 slots. The two additional TaskManagers fit into the quota only without the standby
@@ -244,7 +220,7 @@ fn a_growing_application_counts_the_quota_of_its_standby_as_free() {
 
 #[test]
 fn a_standby_never_shares_the_node_of_its_job_manager() {
-    let mut cluster = with_upgraded_nodes(1);
+    let mut cluster = with_standby_nodes(1);
     let id =
         cluster.submit("u", Slots(1), json!({ "mode": "application", "memory": "256MiB", "standby": 1 }));
     settle(&mut cluster);
@@ -255,23 +231,8 @@ fn a_standby_never_shares_the_node_of_its_job_manager() {
 }
 
 #[test]
-fn no_standby_or_replacement_starts_while_a_process_of_an_older_release_is_registered() {
-    let mut cluster = with_upgraded_nodes(4);
-    // This dispatcher advertises no capabilities, like one of an older release.
-    cluster.world.dispatcher("earlier");
-    let id = start_application(&mut cluster, Standbys(1));
-    drain_task_manager(&mut cluster, &id);
-    assert_eq!(cluster.record(&id).standby_job(&id), None);
-    assert_eq!(
-        task_managers(&cluster, &id).len(),
-        2,
-        "the active and the standby TaskManager, and no replacement"
-    );
-}
-
-#[test]
 fn a_replacement_takes_over_from_a_drained_task_manager() {
-    let mut cluster = with_upgraded_nodes(3);
+    let mut cluster = with_standby_nodes(3);
     let id = start_application(&mut cluster, Standbys(0));
     let old = drain_task_manager(&mut cluster, &id);
     // TaskManager 1 is the drained one, and TaskManager 2 is its replacement.
@@ -286,7 +247,7 @@ fn a_replacement_takes_over_from_a_drained_task_manager() {
 
 #[test]
 fn a_leaving_task_manager_that_crashes_is_reported() {
-    let mut cluster = with_upgraded_nodes(3);
+    let mut cluster = with_standby_nodes(3);
     let id = start_application(&mut cluster, Standbys(0));
     let old = drain_task_manager(&mut cluster, &id);
     kill_process(&cluster, &old);
@@ -297,7 +258,7 @@ fn a_leaving_task_manager_that_crashes_is_reported() {
 
 #[test]
 fn a_drain_that_becomes_a_cordon_removes_the_replacement() {
-    let mut cluster = with_upgraded_nodes(3);
+    let mut cluster = with_standby_nodes(3);
     let id = start_application(&mut cluster, Standbys(0));
     let old = drain_task_manager(&mut cluster, &id);
     let node = cluster.owner(&old).unwrap();
@@ -308,7 +269,7 @@ fn a_drain_that_becomes_a_cordon_removes_the_replacement() {
 
 #[test]
 fn a_task_manager_without_quota_for_a_replacement_keeps_its_queue_position() {
-    let mut cluster = with_upgraded_nodes(3);
+    let mut cluster = with_standby_nodes(3);
     cluster.set_quota("u", json!({ "memory": "3GiB" }));
     let id = start_application(&mut cluster, Standbys(0));
     // This job waits for the quota, and must not get the share that the TaskManager frees when it is released.

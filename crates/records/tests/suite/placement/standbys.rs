@@ -18,7 +18,7 @@ use serde_json::json;
 
 use super::applications::{kill_process, reconcile, task_managers};
 use super::cluster::{Capacity, Cluster, Slots};
-use super::replacements::{epoch, upgrade};
+use super::replacements::{allow_standbys, epoch};
 use crate::world::{FullChecks, NOW_MS};
 
 const NODES: usize = 3;
@@ -164,8 +164,8 @@ impl Scenario {
                     }
                     world.must(|view| nodes::cancel_drain(view, &node));
                 }
-                // The new nodes must advertise that they support standbys. This is unrelated to `Event::Upgrade`.
-                upgrade(&self.cluster);
+                // The new nodes must advertise that they support standbys.
+                allow_standbys(&self.cluster);
             }
         }
     }

@@ -66,7 +66,7 @@ class Sample(Model):
 class DeploymentRow(Model):
     """A row of the list of deployments.
 
-    `health` is healthy, unhealthy, pending or inactive, or None from a dispatcher of an earlier release.
+    `health` is healthy, unhealthy, pending or inactive.
     """
 
     name: str
@@ -127,7 +127,7 @@ class Generation(Model):
     created_at: Time
     created_by: str | None = None
     flink_version: str | None = None
-    outcome: GenerationOutcome | None = None
+    outcome: GenerationOutcome
 
 
 class Savepoint(Model):

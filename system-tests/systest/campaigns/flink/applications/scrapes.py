@@ -1,9 +1,7 @@
 """Checks Flink's metrics as a Prometheus scrapes them through a dispatcher."""
-import os
 import re
 import subprocess
 import time
-import zipfile
 from contextlib import suppress
 from pathlib import Path
 
@@ -94,12 +92,3 @@ def metrics(fixture: ApplicationFixture) -> None:
     silent = 'count(up{deployment="tally"} == 1 and scrape_samples_scraped == 0) == 2'
     fixture.apply("wide-metrics", config=config | {"metrics.reporter.metastore.enabled": "false"})
     check("without the reporter, the targets are up and empty", until("that is scraped", lambda: prometheus.series(silent) or None))
-    plugin = next(fixture.home.glob("lib/metastore-flink-ha-*.jar"))
-    original = plugin.rename(fixture.scratch / plugin.name)
-    with zipfile.ZipFile(original) as whole, zipfile.ZipFile(plugin, "w") as older:
-        for name in (name for name in whole.namelist() if "Reporter" not in name):
-            older.writestr(name, whole.read(name))
-    fixture.apply("wide-metrics", config=config)
-    status, text, *_ = fixture.cluster.request(f"/metrics/jobs/{fixture.processes()[0][0]}")
-    check("an application starts with a plugin that has no reporter", status == 200 and text.startswith("#"), text)
-    os.replace(original, plugin)

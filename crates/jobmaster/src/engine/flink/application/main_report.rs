@@ -1,13 +1,10 @@
 //! Runs an application's main() through the plugin's `Program`, and reads what that reports of its end.
 
-use std::path::Path;
-
 use job_guard::spec::{AttemptDir, Spec};
 use records::record::{Exit, ExitClass, Job, JobState};
 
 use crate::engine::failure;
 use crate::engine::flink::conf::Setting;
-use crate::engine::flink::installations::plugin_has_class;
 use crate::engine::flink::report_file::ReportFile;
 use crate::engine::flink::script;
 
@@ -55,13 +52,13 @@ pub(crate) enum KnownJob {
 }
 
 /// Returns the job's entry class if [`WRAPPER_CLASS`] calls it. A SQL script has reports and several jobs of its own.
-pub(super) fn wrapped_class<'a>(job: &'a Job, home: &Path) -> Option<&'a str> {
+pub(super) fn wrapped_class(job: &Job) -> Option<&str> {
     let class = job.spec.entry_class.as_deref()?;
     // After such a first argument, Flink replaces every entry class by its Python driver.
     let is_python_option = |argument: &String| argument.starts_with("-py") || argument.starts_with("--py");
     let needs_own_class =
         class.starts_with(FLINKS_PYTHON_PACKAGE) || job.spec.args.first().is_some_and(is_python_option);
-    (!needs_own_class && !script::is_sql(job) && plugin_has_class(home, WRAPPER_CLASS)).then_some(class)
+    (!needs_own_class && !script::is_sql(job)).then_some(class)
 }
 
 /// True if the JobManager with this spec writes a report before it calls main().

@@ -14,7 +14,6 @@ use cluster_member::node_api::MAX_FLINK_METRICS_BYTES;
 use job_guard::spec::AttemptDir;
 
 use crate::engine::flink::conf::Setting;
-use crate::engine::flink::installations::plugin_has_class;
 
 const NAME: &str = "metastore";
 const ENABLED_KEY: &str = "metrics.reporter.metastore.enabled";
@@ -30,10 +29,9 @@ const MARKER_FILE: &str = "reports-metrics";
 const INTERVAL: &str = "5 s";
 const MAX_AGE: Duration = Duration::from_secs(30);
 
-/// Returns the reporter's settings, or none if it is turned off or the plugin in `home` is too old. `tmp` is the directory
-/// of temporary files as the process sees it.
+/// Returns the reporter's settings, or none if it is turned off. `tmp` is the directory of
+/// temporary files as the process sees it.
 pub(super) fn settings(
-    home: &Path,
     installation: &BTreeMap<String, String>,
     run: &BTreeMap<String, String>,
     tmp: &Path,
@@ -43,7 +41,7 @@ pub(super) fn settings(
         .map_err(|_| format!("{ENABLED_KEY}: expected true or false"))?;
     // A user's reporter may have the same name.
     let is_taken = get(FACTORY_KEY).is_some_and(|factory| factory != FACTORY);
-    if !is_enabled || is_taken || !plugin_has_class(home, FACTORY) {
+    if !is_enabled || is_taken {
         return Ok(Vec::new());
     }
     let mut settings = vec![
@@ -95,30 +93,22 @@ mod tests {
     use super::*;
 
     fn settings_with(
-        plugin: &str,
         installation: &[(&str, &str)],
         run: &[(&str, &str)],
     ) -> Result<BTreeMap<String, String>, String> {
-        let home = tempfile::tempdir().unwrap();
-        fs::create_dir(home.path().join("lib")).unwrap();
-        fs::write(home.path().join("lib/metastore-flink-ha-2.3.jar"), plugin).unwrap();
         let map = |pairs: &[(&str, &str)]| {
             pairs.iter().map(|(key, value)| ((*key).into(), (*value).into())).collect()
         };
-        settings(home.path(), &map(installation), &map(run), Path::new("/tmp")).map(BTreeMap::from_iter)
+        settings(&map(installation), &map(run), Path::new("/tmp")).map(BTreeMap::from_iter)
     }
 
     #[test]
-    fn the_reporter_is_added_unless_it_is_turned_off_or_missing() {
-        let plugin = "metastore/flink/MetricsReporterFactory.class";
-        assert!(!settings_with(plugin, &[], &[]).unwrap().contains_key(LIST_KEY));
-        assert_eq!(settings_with(plugin, &[(LIST_KEY, "jmx")], &[]).unwrap()[LIST_KEY], "jmx,metastore");
-        assert!(
-            !settings_with(plugin, &[(ENABLED_KEY, "false")], &[(ENABLED_KEY, "True")]).unwrap().is_empty()
-        );
-        assert!(settings_with(plugin, &[(ENABLED_KEY, "false")], &[]).unwrap().is_empty());
-        assert!(settings_with(plugin, &[], &[(FACTORY_KEY, "their.Factory")]).unwrap().is_empty());
-        assert!(settings_with("an earlier plugin", &[], &[]).unwrap().is_empty());
-        assert!(settings_with(plugin, &[], &[(ENABLED_KEY, "off")]).unwrap_err().contains("true or false"));
+    fn the_reporter_is_added_unless_it_is_turned_off() {
+        assert!(!settings_with(&[], &[]).unwrap().contains_key(LIST_KEY));
+        assert_eq!(settings_with(&[(LIST_KEY, "jmx")], &[]).unwrap()[LIST_KEY], "jmx,metastore");
+        assert!(!settings_with(&[(ENABLED_KEY, "false")], &[(ENABLED_KEY, "True")]).unwrap().is_empty());
+        assert!(settings_with(&[(ENABLED_KEY, "false")], &[]).unwrap().is_empty());
+        assert!(settings_with(&[], &[(FACTORY_KEY, "their.Factory")]).unwrap().is_empty());
+        assert!(settings_with(&[], &[(ENABLED_KEY, "off")]).unwrap_err().contains("true or false"));
     }
 }

@@ -44,7 +44,7 @@ use self::private_dirs::PrivateDirs;
 use self::settings::stated_savepoint_dir;
 use self::standby::Role;
 use super::exec_hook::Private;
-use super::installations::{HOLD_CLASS, Installations, STANDBY_CLASS, plugin_has_class};
+use super::installations::{Installations, old_plugin};
 use super::restore::Restore;
 use super::submission::{CONFIGURATION, PRIVATE_CONFIGURATION, configuration};
 use super::{conf, script, start_log};
@@ -163,12 +163,8 @@ impl Start<'_> {
         let found = node.and_then(|node| Some((node, node.installations.homes.get(&member.version)?)));
         let (node, home) =
             found.ok_or_else(|| self.cannot_start(format_args!("it has no Flink {}", member.version)))?;
-        if (self.job.role().holds_job_back() && !plugin_has_class(home, HOLD_CLASS))
-            || (role == Role::Standby && !plugin_has_class(home, STANDBY_CLASS))
-        {
-            return Err(
-                self.cannot_start(format_args!("the plugin in {} is of an earlier release", home.display()))
-            );
+        if let Some(cause) = old_plugin(home) {
+            return Err(self.cannot_start(format_args!("it {cause}")));
         }
         let kind = Kind::of(self.job);
         let args = if kind == Kind::JobManager { self.job_manager_arguments(home)? } else { Vec::new() };
@@ -180,7 +176,7 @@ impl Start<'_> {
             direct = None;
         }
         let (private, mut grants) =
-            self.write_configuration(node, &member, home, &configuration(&program), &own_home, role)?;
+            self.write_configuration(node, &member, &configuration(&program), &own_home, role)?;
         let (process, args) = (kind.process(self.job), [vec![FOREGROUND.to_owned()], args].concat());
         let start = Start { job: &process, ..*self };
         let mut spec = Spec { submits: true, limits: start.limits(), ..start.program(&program, args) };
@@ -289,7 +285,7 @@ impl Start<'_> {
             vec!["--job-id".into(), self.id.to_string(), "--jars".into(), format!("local://{jar}")];
         if let Some(class) = &self.job.spec.entry_class {
             check_class_name(class).map_err(|reason| failure(ExitClass::NoEntryClass, reason))?;
-            let is_wrapped = main_report::wrapped_class(self.job, home).is_some();
+            let is_wrapped = main_report::wrapped_class(self.job).is_some();
             args.push(format!(
                 "--job-classname={}",
                 if is_wrapped { main_report::WRAPPER_CLASS } else { class }
@@ -307,7 +303,6 @@ impl Start<'_> {
         &self,
         node: &ApplicationHost,
         member: &Member,
-        home: &Path,
         original: &Path,
         own_home: &OwnHome,
         role: Role,
@@ -343,13 +338,13 @@ impl Start<'_> {
         let kept = state.map(|state| state.use_dirs(&local.kept)).transpose().map_err(failed)?.flatten();
         all.extend(local.settings);
         all.extend(settings::local_recovery(&installation, &all, local.suits_local_recovery));
-        let reporter = metrics::settings(home, &installation, &all, &tmp)
+        let reporter = metrics::settings(&installation, &all, &tmp)
             .map_err(|reason| failure(ExitClass::BadConfiguration, reason))?;
         let has_reporter = !reporter.is_empty();
         all.extend(reporter);
         all.extend(standby::settings(role, self.dir));
         all.extend(script::report_settings(self.job, self.dir));
-        let main_class = member.task_manager.is_none().then(|| main_report::wrapped_class(self.job, home));
+        let main_class = member.task_manager.is_none().then(|| main_report::wrapped_class(self.job));
         all.extend(main_report::settings(main_class.flatten(), self.dir));
         all.extend(graph::settings(self.job, self.dir, &node.installations.state_dir));
         all.extend(self.private_dir_settings(node)?);

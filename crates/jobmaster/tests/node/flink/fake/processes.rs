@@ -69,12 +69,8 @@ impl Processes {
             ("bin/taskmanager.sh", &script),
             ("conf/config.yaml", ""),
             ("lib/flink-dist-2.3.0.jar", ""),
-            (
-                // The node detects the plugin's features by searching the JAR for these names.
-                "lib/metastore-flink-ha-2.3.jar",
-                "metastore/flink/Hold.class metastore/flink/GraphReport.class metastore/flink/Standby.class \
-                 metastore/flink/Program.class metastore/flink/Endpoints.class",
-            ),
+            // The node recognizes the current plugin by this name.
+            ("lib/metastore-flink-ha-2.3.jar", "metastore/flink/Endpoints.class"),
         ] {
             let path = home.join(name);
             fs::create_dir_all(path.parent().unwrap()).unwrap();

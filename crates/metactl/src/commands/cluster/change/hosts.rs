@@ -221,7 +221,7 @@ impl Hosts<'_> {
             if keeps_jobs || process.kind == Kind::Replica {
                 return self.site.systemctl(process, &["restart"]);
             }
-            // The signal of a restart would kill a process of an earlier release at once.
+            // The signal of a restart asks for a handover of the jobs.
             self.site.systemctl(process, &["stop"])?;
             return self.site.systemctl(process, &["start"]);
         }

@@ -59,10 +59,10 @@ pub async fn run(
     run.print_result()
 }
 
-/// Under systemd the archive belongs to root, if there is one. An earlier release kept its unfinished command there.
+/// Under systemd the archive belongs to root, if there is one.
 fn state_directory(site: &Site) -> PathBuf {
     let in_archive = site.home.path.join("run");
-    if site.systemd.is_none() || in_archive.join("change.json").exists() {
+    if site.systemd.is_none() {
         return in_archive;
     }
     let state = variable("XDG_STATE_HOME").or_else(|| Some(format!("{}/.local/state", variable("HOME")?)));

@@ -289,7 +289,7 @@ impl<'a> Installer<'a> {
         let outcomes = site.await_loaded(globals, &self.survey, &all, timeout).await?;
         let problem = |(process, outcome): (&&Process, Outcome)| {
             let reason = match outcome {
-                Outcome::Loaded | Outcome::Unreported | Outcome::Frozen => return None,
+                Outcome::Loaded | Outcome::Frozen => return None,
                 Outcome::Stopped => "it has exited".to_owned(),
                 Outcome::Revoked => "its certificate is revoked".to_owned(),
                 Outcome::Pending(reason) => reason,

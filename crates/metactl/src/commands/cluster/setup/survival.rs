@@ -24,7 +24,7 @@ pub struct Placement {
     /// One entry for each voter that is up.
     pub replicas: Vec<String>,
     pub dispatchers: BTreeSet<String>,
-    /// The dispatchers whose promises a node needs. There are none while one is of an earlier release.
+    /// The dispatchers whose promises a node needs.
     pub witnesses: BTreeSet<String>,
     /// The processes that run jobs.
     pub nodes: BTreeSet<String>,
@@ -52,8 +52,6 @@ pub struct Survival {
     jobs_stop_without: Vec<String>,
     /// Whether the jobs on other hosts survive the failure of any number of the replicas' hosts.
     pub survives_replica_hosts: bool,
-    #[serde(skip)]
-    has_witnesses: bool,
 }
 
 impl Placement {
@@ -73,30 +71,25 @@ impl Placement {
 
     /// Returns `None` if the cluster cannot run jobs.
     pub fn survival(&self) -> Option<Survival> {
-        if self.dispatchers.is_empty() || self.nodes.is_empty() || !self.has_quorum_without(&[]) {
+        if self.witnesses.is_empty() || self.nodes.is_empty() || !self.has_quorum_without(&[]) {
             return None;
         }
-        let has_witnesses = !self.witnesses.is_empty();
-        let evicting = if has_witnesses { &self.witnesses } else { &self.dispatchers };
         let needs = [
             (Need::Quorum, self.until_quorum_is_lost(Vec::new())),
-            (Need::Dispatcher, evicting.iter().cloned().collect()),
+            (Need::Dispatcher, self.witnesses.iter().cloned().collect()),
             (Need::Node, self.nodes.iter().cloned().collect()),
         ];
         let (failover_lacks, failover_stops_without) =
             needs.into_iter().min_by_key(|(_, hosts)| hosts.len())?;
         let with_witness = self.witnesses.iter().map(|host| self.until_quorum_is_lost(vec![host.clone()]));
-        let jobs_stop_without =
-            with_witness.min_by_key(Vec::len).unwrap_or_else(|| self.until_quorum_is_lost(Vec::new()));
+        let jobs_stop_without = with_witness.min_by_key(Vec::len)?;
         Some(Survival {
             hosts: BTreeSet::from_iter(self.replicas.iter().chain(&self.dispatchers).chain(&self.nodes))
                 .len(),
             failover_stops_without,
             failover_lacks,
             jobs_stop_without,
-            survives_replica_hosts: has_witnesses
-                && !self.replicas.iter().any(|it| self.witnesses.contains(it)),
-            has_witnesses,
+            survives_replica_hosts: !self.replicas.iter().any(|it| self.witnesses.contains(it)),
         })
     }
 
@@ -177,12 +170,11 @@ impl Survival {
                     .to_owned(),
             );
         }
-        let cause = if self.has_witnesses { "is down" } else { "is of an earlier release" };
         sentences.push(format!(
-            "{}, all jobs stop, because the store has no quorum and a dispatcher {cause}",
+            "{}, all jobs stop, because the store has no quorum and a dispatcher is down",
             such_as(&self.jobs_stop_without)
         ));
-        if self.has_witnesses && !self.survives_replica_hosts {
+        if !self.survives_replica_hosts {
             sentences.push(
                 "for jobs to survive that, run two dispatchers on hosts without a replica, and none beside a replica"
                     .to_owned(),
@@ -253,7 +245,6 @@ mod tests {
                     nodes: BTreeSet::from_iter(nodes),
                 };
                 check(&placement);
-                check(&Placement { witnesses: BTreeSet::new(), ..placement });
             }
         }
     }

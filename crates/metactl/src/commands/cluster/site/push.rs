@@ -44,8 +44,6 @@ pub enum Outcome {
     Stopped,
     /// Its own certificate is revoked, so no process or client talks to it.
     Revoked,
-    /// It runs a release that does not report its files.
-    Unreported,
     /// It cannot register, and so cannot report its files, until the cluster is unfrozen.
     Frozen,
     Pending(String),
@@ -324,7 +322,6 @@ fn judge(expected: &Fingerprints, status: Result<SecurityStatus, String>) -> Out
                 "it has not loaded the {parts}: check the tls.* keys of its config, and look for 'failed to reload' in its log"
             )),
         },
-        Ok(status) if status.certificate_expires.is_some() => Outcome::Unreported,
         Ok(_) => Outcome::Pending("it does not use TLS".to_owned()),
     }
 }

@@ -5,7 +5,7 @@ use std::{fmt, io};
 
 use records::TriggerId;
 use records::deployments::Changed;
-use records::record::{Capability, DeploymentPolicy, SchedulePolicy};
+use records::record::{DeploymentPolicy, SchedulePolicy};
 use records::schedules::ScheduleChanged;
 use rest_model::{DeploymentRequest, RunRequest, ScheduleRequest};
 use serde::Serialize;
@@ -130,10 +130,7 @@ impl Item {
 
     /// Deploys the local files, and stores the request.
     pub async fn apply(&self) -> Result<Response, Failure> {
-        Box::pin(
-            self.packages.deploy(self.globals.client(), Capability::TEAMS, async |_| self.preview().await),
-        )
-        .await?;
+        Box::pin(self.packages.deploy(self.globals.client(), async |_| self.preview().await)).await?;
         self.store().await
     }
 

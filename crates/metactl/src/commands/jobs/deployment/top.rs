@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::{
     cli::Globals,
-    exit::{CommandResult, Failure, UNAVAILABLE},
+    exit::{CommandResult, Failure},
     show::{self, Frame, Report, Table, Tone, Watch},
 };
 
@@ -34,17 +34,8 @@ impl Top {
     }
 }
 
-fn earlier_release() -> Failure {
-    Failure::unsupported(
-        "the dispatcher is of an earlier release, which does not measure jobs: upgrade it (see metactl node list)",
-    )
-}
-
 async fn all(globals: &Globals) -> Result<Frame, Failure> {
     let list = globals.client().deployments().await?;
-    if list.deployments.iter().any(|row| row.health.is_none()) {
-        return Err(earlier_release());
-    }
     if globals.json() {
         return Ok(Frame::Json(show::json(&list.deployments)));
     }
@@ -74,16 +65,7 @@ async fn all(globals: &Globals) -> Result<Frame, Failure> {
 }
 
 async fn one(globals: &Globals, name: &str) -> Result<Frame, Failure> {
-    let client = globals.client();
-    let DeploymentMetrics { deployment, sample, .. } = match client.deployment_metrics(name).await {
-        Ok(metrics) => metrics,
-        Err(failure) if failure.code == UNAVAILABLE => return Err(failure),
-        // The status with which an earlier release rejects the route depends on its access control.
-        Err(failure) => {
-            let is_earlier = client.deployment(name).await?.row.health.is_none();
-            return Err(if is_earlier { earlier_release() } else { failure });
-        }
-    };
+    let DeploymentMetrics { deployment, sample, .. } = globals.client().deployment_metrics(name).await?;
     Ok(match globals.json() {
         true => Frame::Json(json!({ "deployment": deployment, "sample": sample })),
         false => Frame::Report(report(&deployment, sample.as_ref())),

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use records::deployments::Status;
-use rest_model::{DeploymentDetails, GenerationOutcome, GenerationResult};
+use rest_model::{DeploymentDetails, GenerationResult};
 use tokio::sync::Semaphore;
 
 use crate::{
@@ -141,9 +141,7 @@ fn health(details: &DeploymentDetails, number: u32) -> Outcome {
             details.row.generation
         ))));
     };
-    // A dispatcher of an earlier release does not decide it.
-    let outcome =
-        generation.outcome.clone().unwrap_or_else(|| GenerationOutcome::of(&details.row, generation));
+    let outcome = generation.outcome.clone()?;
     match outcome.result {
         GenerationResult::Pending => None,
         GenerationResult::Succeeded => Some(Ok(outcome.message)),

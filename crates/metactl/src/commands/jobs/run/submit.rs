@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use records::{TriggerId, UnitId, record::Capability};
+use records::{TriggerId, UnitId};
 use rest_model::RunRequest;
 
 use super::{
@@ -89,7 +89,7 @@ impl Submit {
             RunPackages::read(globals.client(), &mut request, &class_path, &self.files, None).await?;
         let preview =
             async |to_upload| globals.client().preview_run(&request, file.as_deref(), to_upload).await;
-        packages.deploy(globals.client(), Capability::IDENTITIES, preview).await?;
+        packages.deploy(globals.client(), preview).await?;
         let submit = async || globals.client().submit(&request, file.as_deref()).await;
         let sent = packages.send_with_files(globals.client(), submit).await;
         let (response, is_replay) = sent.map_err(|failure| {

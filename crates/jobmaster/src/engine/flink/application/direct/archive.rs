@@ -23,7 +23,6 @@ use crate::config::NodeOptions;
 use crate::engine::flink::application::helper::{FlinkHelper, Task};
 use crate::engine::flink::application::{ApplicationHost, Kind, settings};
 use crate::engine::flink::conf;
-use crate::engine::flink::installations::plugin_has_class;
 use crate::engine::flink::submission::configuration;
 use crate::engine::launch::ANY_PEER_NAME;
 use crate::engine::process::find_program;
@@ -98,9 +97,6 @@ async fn make(options: &NodeOptions, node: &ApplicationHost, cache: &Cache) -> R
 
 /// Returns why no archive can be made.
 fn check(options: &NodeOptions, node: &ApplicationHost, cache: &Cache) -> Result<(), String> {
-    if !plugin_has_class(&cache.home, TRAINING) {
-        return Err("the plugin is of an earlier release".into());
-    }
     // Such as a version manager's script, behind which the JVM can change unnoticed.
     let java = conf::java(&configuration(&Kind::TaskManager.script(&cache.home)));
     if let Some(java) = java.filter(|java| java_paths(java).len() < 2) {

@@ -18,7 +18,7 @@ pub struct Survivor {
     /// In hexadecimal.
     pub cluster_id: String,
     pub revision: Revision,
-    /// The term and the index of its last log entry. Version 0.3.0 does not print the term.
+    /// The term and the index of its last log entry. A replica without peers reports no term.
     pub term: Option<u64>,
     pub index: u64,
     /// What its disk has lost.
@@ -65,7 +65,7 @@ pub fn newest(mut survivors: Vec<Survivor>, history: &History) -> Result<Survivo
         return Err(undecided("the survivors belong to different clusters"));
     }
     if survivors.len() > 1 && survivors.iter().any(|survivor| survivor.term.is_none()) {
-        return Err(undecided("the hosts' release does not say whose log is the newest"));
+        return Err(undecided("a survivor has no peers, so its log cannot be compared"));
     }
     // Of equal ones, the first wins.
     survivors.reverse();
