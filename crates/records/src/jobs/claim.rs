@@ -53,7 +53,7 @@ pub fn claim(
         );
         return Err(Rejection::new(Class::NotYet, text));
     }
-    // A dispatcher of an earlier release knows no faults. It moves a job that is not claimed.
+    // The fault may be newer than the placement. A dispatcher moves a job that is not claimed.
     if let Some(fault) = server.fault_for(&shape) {
         return Err(Rejection::not_yet(fault));
     }

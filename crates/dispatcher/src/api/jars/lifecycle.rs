@@ -74,11 +74,11 @@ pub async fn upload(State(app): State<AppState>, request: Request) -> Result<Res
     {
         return Ok(respond::ok(&JarUploaded::of(&id)));
     }
-    let (info, requires) = jar_deploy::examine(&file).await?;
+    let info = jar_deploy::examine(&file).await?;
     let JarPackage { uuid, package, holders } =
         jar_deploy::deploy_upload(&app, &file, &actor, stem.as_deref().unwrap_or_default()).await?;
     let id = format!("{uuid}_{}", file.name);
-    let mut jar = Jar {
+    let jar = Jar {
         unit: package.unit.clone(),
         op: package.op.clone(),
         file_name: file.name.clone(),
@@ -87,7 +87,6 @@ pub async fn upload(State(app): State<AppState>, request: Request) -> Result<Res
         entry_classes: info.entry_classes,
         extra: actor.stamp(),
     };
-    jar.require(requires);
     let intent = AddJar { id, jar };
     let id = store_id(&app, &intent, stem.as_deref()).await?;
     app.metrics.uploads.inc();
