@@ -189,7 +189,7 @@ impl Node {
         tokio::spawn(shutdown.token().run_until_cancelled_owned(self_tests::run(host.clone())));
         tokio::spawn(shutdown.token().run_until_cancelled_owned(files::run(host.clone())));
         if let Some(flink) = host.flink.clone() {
-            let polls = flink.clone().poll(CancelledJobs::in_store(host.kv.clone()));
+            let polls = flink.clone().poll(CancelledJobs::new(host.kv.clone()));
             let kv = host.kv.clone();
             let tasks = async move { tokio::join!(flink_leader::follow(&*kv, &flink.cluster), polls) };
             tokio::spawn(shutdown.token().run_until_cancelled_owned(tasks));

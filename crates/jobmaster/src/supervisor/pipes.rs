@@ -207,13 +207,8 @@ impl GuardPipes {
         self.shared.is_detached.store(true, Ordering::SeqCst);
     }
 
-    /// Adds the (non-blocking) writing end of a guard's pipe. The guard must be started with a deadline read before, or
-    /// with none if its attempt is kept.
-    pub fn add(&self, fd: OwnedFd, right: RightToRun) -> GuardPipe {
-        self.attach(fd, None, (right == RightToRun::Leased).then(|| self.new_permit()))
-    }
-
-    /// Like [`Self::add`]. A kept attempt has no permit.
+    /// Adds the non-blocking writing end of a guard's pipe. The guard must be started with a deadline read before, or
+    /// with none if its attempt is kept. A kept attempt has no permit.
     pub(crate) fn attach(
         &self,
         fd: OwnedFd,

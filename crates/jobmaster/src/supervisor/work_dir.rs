@@ -136,15 +136,6 @@ impl WorkDir {
         self.path.join("jobs")
     }
 
-    /// Kills the processes of an earlier run.
-    pub(crate) fn kill_processes(&self) -> Result<(), NodeError> {
-        live_guards(&self.path).iter().for_each(LiveGuard::kill);
-        let killed = kill_attempts(&self.path, Vec::new(), &[])?;
-        killed.map_err(|obstacle| not_killed(&self.jobs(), obstacle))?;
-        remove_stale_pipes(&self.path);
-        Ok(())
-    }
-
     /// Opens the running guards of the node with this name. It looks at no other process.
     pub(crate) fn reattach(&self, node: &str) -> Vec<Survivor> {
         live_guards(&self.path).into_iter().filter_map(|guard| guard.open(node)).collect()
@@ -213,11 +204,6 @@ pub fn kill_left(dir: &AttemptDir) -> Result<(), NodeError> {
     kill_marked(&dir.mark(), &[], TAKE_OVER_WITHIN).map_err(|obstacle| not_killed(dir.path(), obstacle))?;
     dir.remove_launch_files();
     Ok(())
-}
-
-pub(crate) fn each_attempt(jobs: &Path) -> impl Iterator<Item = (JobId, AttemptDir)> + use<> {
-    job_dirs(jobs)
-        .flat_map(|(job, path)| attempts_of(&path).into_iter().map(move |(_, dir)| (job.clone(), dir)))
 }
 
 /// Lists the directory of each job lazily, because a node can hold the output of very many.

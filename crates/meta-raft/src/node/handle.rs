@@ -29,7 +29,6 @@ use crate::monitor::disk_space::{DiskSpace, DiskSpaceMonitor};
 use crate::propose::proposer::Proposer;
 use crate::state::State;
 use crate::state::election_hold::sync_allowance;
-use crate::state::lease_clock::LeaseClock;
 use crate::types::member::{ChangeError, MemberChange};
 use crate::types::metrics::{Latencies, LatencyReport, PeerReport};
 use crate::types::status::{MemberStatus, RaftStatus};
@@ -46,7 +45,6 @@ pub(crate) struct Inner {
     pub(crate) reads: Arc<ReadQueue>,
     pub(crate) state: Arc<State>,
     pub(crate) status: watch::Receiver<RaftStatus>,
-    pub(crate) lease_clock: Arc<LeaseClock>,
     pub(crate) flush_times: Arc<FlushTimes>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) clocks: Arc<ClockService>,

@@ -164,7 +164,7 @@ impl Launch {
         tasks.spawn(self.round_trip_monitor(&status).run());
         tasks.spawn(TableMonitor { checkpoints: self.parts.checkpoints.clone() }.run());
         let Self { disk, peers, parts, seams, .. } = self;
-        let Parts { state, checkpoints, proposer, reads, lease_clock, flush_times, .. } = parts;
+        let Parts { state, checkpoints, proposer, reads, flush_times, .. } = parts;
         let lock = disk.lock;
         let tasks = Tasks { tasks, flusher, checkpoints: checkpoints.clone(), identity, peers, _lock: lock };
         let (wal, tasks) = (disk.wal, Mutex::new(Some(tasks)));
@@ -173,7 +173,6 @@ impl Launch {
             reads,
             state,
             status,
-            lease_clock,
             flush_times,
             clock: seams.clock,
             clocks,

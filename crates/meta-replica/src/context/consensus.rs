@@ -1,19 +1,15 @@
 //! Defines the operations that handlers need from consensus, without exposing openraft or the log.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_clock::{Query, Verdict};
 use fair_queue::Flow;
 use futures_util::future::BoxFuture;
-use meta_core::Core;
 use meta_raft::{
     ChangeError, DamageReport, DefragmentError, DiskSpace, FlushReport, LatencyReport, MemberChange,
-    MemberStatus, PeerReport, ProposeError, RaftHandle, RaftStatus, ReadError, TableUsage,
+    MemberStatus, PeerReport, ProposeError, RaftHandle, ReadError, TableUsage,
 };
 use meta_types::{Command, Outcome};
-use parking_lot::RwLock;
-use tokio::sync::watch;
 
 /// Replicated writes, linearizable reads and membership changes, as the request handlers use them.
 pub trait Consensus: Send + Sync + 'static {
@@ -41,10 +37,6 @@ pub trait Consensus: Send + Sync + 'static {
     fn log_bytes(&self) -> u64;
     /// Measures the free space on this replica's disk. Returns `None` if that fails.
     fn disk_room(&self) -> BoxFuture<'_, Option<DiskSpace>>;
-    /// Returns the replicated state machine.
-    fn core(&self) -> Arc<RwLock<Core>>;
-    /// Subscribes to this replica's view of the cluster: term, leader, members and log positions.
-    fn status(&self) -> watch::Receiver<RaftStatus>;
     /// Returns the latency histogram of the log's syncs.
     fn flush_report(&self) -> FlushReport;
     /// Returns for how long the current write or sync of the log has run; zero if there is none.
@@ -107,14 +99,6 @@ impl Consensus for RaftHandle {
 
     fn disk_room(&self) -> BoxFuture<'_, Option<DiskSpace>> {
         Box::pin(Self::disk_space(self))
-    }
-
-    fn core(&self) -> Arc<RwLock<Core>> {
-        Self::core(self)
-    }
-
-    fn status(&self) -> watch::Receiver<RaftStatus> {
-        Self::status(self)
     }
 
     fn flush_report(&self) -> FlushReport {

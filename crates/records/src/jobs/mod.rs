@@ -72,10 +72,8 @@ pub use terminal::{Ending, TIME_LIMIT, time_limit_exit};
 pub use tracking::{Checkpointing, Observed, Report, Restored, observe};
 
 pub use crate::launch::LaunchSettings;
-pub(crate) use drive::{drive_on, wait_step};
-pub(crate) use lost_package::lost_package;
 pub(crate) use placement::{
-    Fleet, Server, Unplaceable, default_flink_lines, is_queued, owned_jobs, task_manager_capacity,
+    Unplaceable, default_flink_lines, is_queued, owned_jobs, task_manager_capacity,
     why_unplaceable,
 };
 pub(crate) use snapshots::{check_path, check_request_id, send};

@@ -22,8 +22,8 @@ use crate::{secrets, users};
 /// The rights of one run of a deployment or a schedule.
 pub struct OwnerRights<'a> {
     /// A user or `team:NAME`. `None` has every right.
-    owner: Option<&'a str>,
-    run: &'a RunTemplate,
+    pub(crate) owner: Option<&'a str>,
+    pub(crate) run: &'a RunTemplate,
     /// The private packages that it may use beyond its owner's rights.
     kept: BTreeSet<PackageRef>,
 }

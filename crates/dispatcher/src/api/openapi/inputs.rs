@@ -6,6 +6,7 @@ use utoipa::{IntoParams, ToSchema};
 /// The path parameters that identify a package.
 #[derive(Debug, IntoParams)]
 #[into_params(parameter_in = Path)]
+#[expect(dead_code, reason = "handlers extract the path as a tuple")]
 pub struct UnitPath {
     /// The package name: a letter or digit, then up to 127 letters, digits, dots, dashes or underscores.
     #[param(example = "mylib")]
@@ -24,6 +25,7 @@ pub(crate) struct Binary(Vec<u8>);
 
 /// The files of a package as a multipart form. Each part's file name is its path in the package.
 #[derive(Debug, ToSchema)]
+#[expect(dead_code, reason = "the form is parsed as a stream")]
 pub struct FilesForm {
     /// One part for each file, with any field name.
     #[schema(value_type = Vec<Binary>, inline)]

@@ -9,43 +9,31 @@ use meta_types::Revision;
 use meta_types::limits::MAX_TXN_OPS;
 use records::keys::JobKey;
 use records::record::{Job, JobState};
-use records::{JobId, View};
-use tokio::sync::watch;
+use records::JobId;
 
 use crate::reread::reread;
 
 /// For each job key, its mod revision and whether the record says CANCELED.
 type Known = HashMap<Bytes, (Revision, bool)>;
 
-/// Where the records of jobs are looked up.
-pub(crate) enum CancelledJobs {
-    /// In the store, because a node's watch cache has no ended jobs. Only records that have changed are transferred.
-    InStore { kv: Arc<dyn Kv>, known: Known },
-    /// In views that have every job.
-    InView(watch::Receiver<View>),
+/// Looks up jobs in the store, because a node's watch cache has no ended ones. Only records that have changed are transferred.
+pub(crate) struct CancelledJobs {
+    kv: Arc<dyn Kv>,
+    known: Known,
 }
 
 impl CancelledJobs {
-    pub fn in_store(kv: Arc<dyn Kv>) -> Self {
-        Self::InStore { kv, known: Known::new() }
+    pub fn new(kv: Arc<dyn Kv>) -> Self {
+        Self { kv, known: Known::new() }
     }
 
     /// Returns those of `jobs` that are CANCELED, or none if the store cannot be read.
     pub async fn among(&mut self, mut jobs: Vec<JobId>) -> Vec<JobId> {
-        match self {
-            Self::InView(views) => {
-                let view = views.borrow().clone();
-                let state = |job: &JobId| view.get(&JobKey::new(job)).ok().flatten().map(|job| job.state);
-                jobs.retain(|job| state(job) == Some(JobState::Canceled));
-            }
-            Self::InStore { kv, known } => {
-                if let Err(error) = refresh(&**kv, known, &jobs).await {
-                    tracing::debug!(%error, "failed to read the records of the Flink cluster's jobs");
-                    return Vec::new();
-                }
-                jobs.retain(|job| known.get(&key_of(job)).is_some_and(|(_, is_cancelled)| *is_cancelled));
-            }
+        if let Err(error) = refresh(&*self.kv, &mut self.known, &jobs).await {
+            tracing::debug!(%error, "failed to read the records of the Flink cluster's jobs");
+            return Vec::new();
         }
+        jobs.retain(|job| self.known.get(&key_of(job)).is_some_and(|(_, is_cancelled)| *is_cancelled));
         jobs
     }
 }
