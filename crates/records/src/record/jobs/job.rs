@@ -211,7 +211,7 @@ pub struct Exit {
 
 /// `/job/<jobId>`: a job's specification, state and recent attempts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-// `placement_hold` implements the traits on top of the derived functions.
+// `migrations::placement_hold` implements the traits on top of the derived functions.
 #[serde(remote = "Self")]
 pub struct Job {
     /// The specification, fixed at admission.

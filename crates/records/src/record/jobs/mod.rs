@@ -7,7 +7,6 @@ pub(super) mod history;
 pub(super) mod index;
 pub(super) mod job;
 pub(crate) mod log;
-mod placement_hold;
 pub(super) mod resources;
 pub(super) mod restart;
 pub(super) mod role;

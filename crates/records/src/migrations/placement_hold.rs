@@ -6,7 +6,7 @@
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::job::Job;
+use crate::record::Job;
 
 /// The stored `pause_ms` of a held job: the largest integer that every JSON parser reads exactly.
 const HOLD_MS: u64 = (1 << 53) - 1;
