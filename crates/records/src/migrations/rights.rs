@@ -117,7 +117,7 @@ fn migrate<K: TypedKey<Value: Migrated>>(view: &View, key: &K) -> StepPlan {
         return Ok(Plan::already(None));
     };
     let record = &stored.value;
-    let owner = record.runs().iter().find_map(|(rights, _)| rights.owner);
+    let owner = record.runs().iter().find_map(|(rights, _)| rights.owner());
     if record.is_migrated() {
         let Some(owner) = owner else { return Ok(Plan::already(None)) };
         return Ok(limit_a_grant(view, record, owner)?.if_unchanged(key, &stored).returning(None));

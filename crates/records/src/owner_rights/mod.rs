@@ -23,7 +23,7 @@ use crate::{secrets, users};
 pub struct OwnerRights<'a> {
     /// A user or `team:NAME`. `None` has every right.
     owner: Option<&'a str>,
-    run: &'a RunTemplate,
+    pub(crate) run: &'a RunTemplate,
     /// The private packages that it may use beyond its owner's rights.
     kept: BTreeSet<PackageRef>,
 }

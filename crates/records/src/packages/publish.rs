@@ -79,10 +79,10 @@ pub enum Progress {
 /// that failed makes the operation fail unless the policy is met without it. Scope: [`crate::Scope::package`].
 pub fn progress(view: &View, unit: &UnitId, op: &str) -> Result<Progress, Rejection> {
     let (_, found) = unit_of_op(view, unit, op)?;
-    judge(view, unit, &found, &target_states(view, unit, &found)?)
+    judge(view, &found, &target_states(view, unit, &found)?)
 }
 
-fn judge(view: &View, unit: &UnitId, found: &Unit, states: &TargetStates) -> Result<Progress, Rejection> {
+fn judge(view: &View, found: &Unit, states: &TargetStates) -> Result<Progress, Rejection> {
     if states.live == 0 {
         return Ok(Progress::NobodyLeft);
     }
@@ -130,7 +130,7 @@ pub fn ready(view: &View, unit: &UnitId, op: &str, epoch: u64) -> Result<Plan<()
         return Err(Rejection::wrong_state(format!("{unit} has no content yet")));
     }
     let states = target_states(view, unit, &found)?;
-    if judge(view, unit, &found, &states)? != Progress::Enough {
+    if judge(view, &found, &states)? != Progress::Enough {
         return Err(Rejection::not_yet(format!("{unit} is not yet on enough nodes")));
     }
     let mut record = found.value.clone();

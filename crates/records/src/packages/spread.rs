@@ -18,7 +18,6 @@ use std::collections::{BTreeMap, HashMap};
 use meta_types::Revision;
 
 use crate::keys::NodeDrainKey;
-use crate::names::UnitId;
 use crate::nodes;
 use crate::parsed::mod_revision;
 use crate::rank::rank;

@@ -7,13 +7,14 @@
 //! A *pin* lets an admitted job start on a package even while the package is being removed. A *use* records that a job
 //! runs on one node's copy. `reserve(id, "x", ..)` begins a create with the content `x` and the operation id `op-x`.
 
+use records::keys::UnitKey;
 use records::packages::{self, Remove, Reserved};
 use records::record::{CopyState, UnitState, Usage};
 use records::runs::{self, differing_fields};
 use records::{Class, jobs, testing};
 
 use crate::world::{
-    FIRST_EPOCH, NO_BYTES_YET, NO_USES, NOW_MS, PACKAGE_BYTES, World, admit_request, begin, content,
+    FIRST_EPOCH, NO_BYTES_YET, NO_USES, NOW_MS, PACKAGE_BYTES, Proc, World, admit_request, begin, content,
     drive_request, job, remove_request, report, reserve, stated, trigger, unit,
 };
 
@@ -404,6 +405,6 @@ fn package_status_is_derived_from_copies_and_live_nodes() {
         copies.iter().all(|(_, copy)| copy.state == CopyState::Present),
         "the derived status changes no copy record"
     );
-    let unit = world.view().get(&records::keys::UnitKey::new(&intent.unit)).unwrap().unwrap();
+    let unit = world.view().get(&UnitKey::new(&intent.unit)).unwrap().unwrap();
     assert_eq!(unit.state, UnitState::Ready);
 }

@@ -5,7 +5,7 @@ use meta_client::record::to_bytes;
 use records::health::{Observed, ReasonKind, odd_hosts};
 use records::keys::NodeKey;
 use records::record::{Fault, RestartStrategy};
-use records::{Class, JobId, jobs, nodes, testing};
+use records::{Class, JobId, nodes, testing};
 use serde_json::{Value, json};
 
 use super::applications::{reconcile, submit_application, task_managers, with_flink_nodes};
