@@ -22,7 +22,7 @@ use crate::{secrets, users};
 /// The rights of one run of a deployment or a schedule.
 pub struct OwnerRights<'a> {
     /// A user or `team:NAME`. `None` has every right.
-    pub(crate) owner: Option<&'a str>,
+    owner: Option<&'a str>,
     pub(crate) run: &'a RunTemplate,
     /// The private packages that it may use beyond its owner's rights.
     kept: BTreeSet<PackageRef>,
