@@ -218,7 +218,7 @@ mod tests {
                 version: version.to_owned(),
                 leader: None,
                 applied: 0,
-                usage: Usage::new(0, 0),
+                usage: Usage { used: 0, quota: 0 },
                 errors: Vec::new(),
                 term: 0,
                 feature_level: 0,
