@@ -31,7 +31,7 @@ const MAX_JOB_MS: u64 = 3000;
 const MAX_RUNS_PER_ROUND: u32 = 3;
 
 /// Sets the shortest node leases that the configuration accepts, so that failover is fast.
-pub fn short_leases(options: ClusterOptions) -> ClusterOptions {
+pub(crate) fn short_leases(options: ClusterOptions) -> ClusterOptions {
     options.set("node.lease", "2s").set("node.keep-alive", "400ms").set("node.lease.margin", "500ms")
 }
 

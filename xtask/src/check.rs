@@ -5,7 +5,7 @@ use crate::{lint, prove, real_time, tools};
 const FULL_CAMPAIGNS: [(&str, &str); 1] = [("METASTORE_CAMPAIGNS", "full")];
 
 /// Stops at the first step that fails. The long randomized tests (campaigns) run at their full size.
-pub fn run() -> anyhow::Result<()> {
+pub(crate) fn run() -> anyhow::Result<()> {
     lint::run(false)?; // `false`: do not skip clippy and rustdoc.
     tools::step("tests", || {
         tools::run(tools::cargo(&["test", "--no-fail-fast"]).envs(tools::OPTIMIZED).envs(FULL_CAMPAIGNS))

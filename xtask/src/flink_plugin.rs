@@ -8,18 +8,18 @@ use anyhow::{Context as _, ensure};
 
 use crate::tools;
 
-pub const DIRECTORY: &str = "integrations/flink-ha";
+pub(crate) const DIRECTORY: &str = "integrations/flink-ha";
 /// One release of each supported *line* (minor version) of Flink. Each line has its own JAR; see docs/operate/install.md.
-pub const RELEASES: [&str; 6] = ["1.19.3", "1.20.5", "2.0.2", "2.1.3", "2.2.1", "2.3.0"];
+pub(crate) const RELEASES: [&str; 6] = ["1.19.3", "1.20.5", "2.0.2", "2.1.3", "2.2.1", "2.3.0"];
 
-pub fn maven(args: &[&str]) -> Command {
+pub(crate) fn maven(args: &[&str]) -> Command {
     let mut maven = tools::program("mvn", &["--batch-mode", "--no-transfer-progress", "--file", DIRECTORY]);
     maven.args(args);
     maven
 }
 
 /// Compiles the plugin's source in `root` against the installation `flink`, into `scratch`. Needs no Maven or network.
-pub fn compile(root: &Path, flink: &Path, scratch: &Path) -> anyhow::Result<PathBuf> {
+pub(crate) fn compile(root: &Path, flink: &Path, scratch: &Path) -> anyhow::Result<PathBuf> {
     let is_plugin =
         |jar: &Path| jar.file_name().is_some_and(|name| name.to_string_lossy().starts_with("metastore-"));
     let jars =
@@ -34,7 +34,7 @@ pub fn compile(root: &Path, flink: &Path, scratch: &Path) -> anyhow::Result<Path
 }
 
 /// Builds the JARs without tests, and returns their paths.
-pub fn build() -> anyhow::Result<Vec<PathBuf>> {
+pub(crate) fn build() -> anyhow::Result<Vec<PathBuf>> {
     ensure!(tools::on_path("mvn"), "building the Flink plugin needs Maven and a JDK: apt-get install maven");
     // Maven writes to stderr, because `cargo xtask dist` prints only the paths of its results on stdout.
     tools::run(maven(&["--quiet", "-Dmaven.test.skip", "package"]).stdout(std::io::stderr()))?;

@@ -9,7 +9,7 @@ use anyhow::{Context as _, ensure};
 use crate::tools;
 
 /// Unpacks an archive into a temporary directory, and runs its demo, which starts a cluster and runs a job.
-pub fn check_archive(archive: &Path) -> anyhow::Result<()> {
+pub(crate) fn check_archive(archive: &Path) -> anyhow::Result<()> {
     let work_dir = tempfile::tempdir()?;
     // The programs write to stderr, because `cargo xtask dist` prints only the paths of its results on stdout.
     let run = |program: &Path, args: &[&str]| {
@@ -22,7 +22,7 @@ pub fn check_archive(archive: &Path) -> anyhow::Result<()> {
 }
 
 /// Returns a command that runs in `dir`, with no variable that could lead to the checkout or to a user's cluster.
-pub fn user_command(program: &Path, args: &[&str], dir: &Path) -> Command {
+pub(crate) fn user_command(program: &Path, args: &[&str], dir: &Path) -> Command {
     let mut command = Command::new(program);
     let inherited = std::env::vars_os().filter(|(name, _)| name == "PATH" || name == "JAVA_HOME");
     command.args(args).current_dir(dir).env_clear().envs(inherited).env("HOME", dir);
@@ -30,7 +30,7 @@ pub fn user_command(program: &Path, args: &[&str], dir: &Path) -> Command {
 }
 
 /// Compares jemalloc's own report of its options with those in `crates/metastored/src/allocator.rs`.
-pub fn check_allocator(metastored: &Path) -> anyhow::Result<()> {
+pub(crate) fn check_allocator(metastored: &Path) -> anyhow::Result<()> {
     let source = fs::read_to_string(tools::root().join("crates/metastored/src/allocator.rs"))?;
     // The settings are the file's first byte string: `b"KEY:VALUE,KEY:VALUE\0"`.
     let settings = source.split_once("b\"").and_then(|(_, rest)| rest.split_once("\\0"));

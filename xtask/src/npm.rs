@@ -10,13 +10,13 @@ use crate::tools;
 const DIRECTORY: &str = "crates/dispatcher/console";
 
 /// Installs the locked packages, and returns the command that runs the npm script `name`.
-pub fn script(name: &str) -> anyhow::Result<Command> {
+pub(crate) fn script(name: &str) -> anyhow::Result<Command> {
     install()?;
     Ok(npm(&["run", "--silent", name]))
 }
 
 /// Installs the packages of the lock file, unless they are already installed.
-pub fn install() -> anyhow::Result<()> {
+pub(crate) fn install() -> anyhow::Result<()> {
     ensure!(
         tools::on_path("npm"),
         "npm is needed to check the console's scripts: install Node.js 26 or newer"

@@ -9,7 +9,7 @@ use cargo_metadata::MetadataCommand;
 use crate::{shipped, tools};
 
 /// `arguments` go to `cargo nextest run`, and `variables` into the tests' environment.
-pub fn run(arguments: &[String], variables: &[(&str, &str)]) -> anyhow::Result<()> {
+pub(crate) fn run(arguments: &[String], variables: &[(&str, &str)]) -> anyhow::Result<()> {
     ensure!(
         tools::output(&mut tools::cargo(&["nextest", "--version"])).is_ok(),
         "cargo-nextest is needed: run cargo install --locked cargo-nextest, or install conda-forge's package"

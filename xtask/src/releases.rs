@@ -9,13 +9,13 @@ use crate::{shipped, tools};
 
 /// A released version.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Release {
+pub(crate) struct Release {
     pub commit: &'static str,
     pub version: &'static str,
 }
 
 /// The only release that can run beside this version, so every test of mixed versions starts from it.
-pub const LATEST: &Release =
+pub(crate) const LATEST: &Release =
     &Release { commit: "0df8c452a92e178c20b5bb22539ec20069e5677a", version: "0.6.0" };
 /// Has fencing bugs, which the checker of `conformance fencing` must find.
 const FENCING_CONTROL: &Release =
@@ -25,13 +25,13 @@ const ALL: [&Release; 2] = [FENCING_CONTROL, LATEST];
 /// Git abbreviates a commit to at least this many digits.
 const SHORT_LEN: usize = 7;
 
-pub fn short(commit: &str) -> &str {
+pub(crate) fn short(commit: &str) -> &str {
     &commit[..SHORT_LEN]
 }
 
 impl Release {
     /// Finds a release by its commit, which may be abbreviated.
-    pub fn parse(commit: &str) -> Result<&'static Self, String> {
+    pub(crate) fn parse(commit: &str) -> Result<&'static Self, String> {
         let is_match = |release: &&Self| commit.len() >= SHORT_LEN && release.commit.starts_with(commit);
         ALL.into_iter().find(is_match).ok_or_else(|| {
             let known = ALL.map(|release| short(release.commit));
@@ -40,7 +40,7 @@ impl Release {
     }
 
     /// Fails if a binary in `dir` is missing, or was built from other code.
-    pub fn check_binaries(&self, dir: &Path) -> anyhow::Result<()> {
+    pub(crate) fn check_binaries(&self, dir: &Path) -> anyhow::Result<()> {
         for binary in shipped::BINARIES.map(|name| dir.join(name)) {
             let printed = tools::output(Command::new(&binary).arg("--version"))?;
             let version = printed.split_whitespace().nth(1).context("a binary has printed no version")?;
@@ -65,7 +65,7 @@ impl Release {
 }
 
 /// Builds the binaries of the source that [`check_out`] put into `dir`, and returns their directory.
-pub fn build(dir: &Path, optimized: bool) -> anyhow::Result<PathBuf> {
+pub(crate) fn build(dir: &Path, optimized: bool) -> anyhow::Result<PathBuf> {
     let mut build = tools::cargo(&["build", "--quiet", "--locked"]);
     build.args(crate::shipped::packages()).args(optimized.then_some("--release"));
     build.envs(tools::OPTIMIZED);
@@ -74,7 +74,7 @@ pub fn build(dir: &Path, optimized: bool) -> anyhow::Result<PathBuf> {
 }
 
 /// Checks out a commit into `dir/source`, or returns what is missing for that.
-pub fn check_out(dir: &Path, commit: &str) -> Result<(), String> {
+pub(crate) fn check_out(dir: &Path, commit: &str) -> Result<(), String> {
     if !tools::on_path("git") {
         return Err("no git, which is needed to check out the older version".into());
     }

@@ -16,7 +16,7 @@ use anyhow::{Context as _, bail};
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-pub struct Servers {
+pub(crate) struct Servers {
     commands: Vec<Command>,
     processes: Vec<Child>,
     is_ready: fn(&str) -> bool,
@@ -42,12 +42,12 @@ impl Drop for Servers {
 impl Servers {
     /// Starts a cluster of `members` processes of `command`, which takes etcd's flags. They get empty data directories in `dir`.
     /// Waits until all are healthy.
-    pub fn start(members: usize, command: impl Fn() -> Command, dir: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn start(members: usize, command: impl Fn() -> Command, dir: &Path) -> anyhow::Result<Self> {
         Self::start_with(members, command, dir, None)
     }
 
     /// Like [`Self::start`]. With `tls`, a directory from [`issue_certificates`], both ports use mutual TLS.
-    pub fn start_with(
+    pub(crate) fn start_with(
         members: usize,
         command: impl Fn() -> Command,
         dir: &Path,
@@ -57,7 +57,7 @@ impl Servers {
     }
 
     /// Like [`Self::start_with`], behind proxies. `advertise` maps a member's peer address to the one that the others dial.
-    pub fn start_behind(
+    pub(crate) fn start_behind(
         members: usize,
         command: impl Fn() -> Command,
         dir: &Path,
@@ -104,24 +104,24 @@ impl Servers {
     }
 
     /// Starts a program that takes connections at the address after its `--listen`.
-    pub fn start_one(mut command: Command, dir: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn start_one(mut command: Command, dir: &Path) -> anyhow::Result<Self> {
         let addresses = free_addresses(1)?;
         command.args(["--listen", &addresses[0]]);
         Self::spawn(vec![command], addresses, dir, |address| TcpStream::connect(address).is_ok())
     }
 
     /// Starts one member without adding flags to `command`, and waits until it is healthy at `address`. Logs to `dir`.
-    pub fn start_at(command: Command, address: &str, dir: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn start_at(command: Command, address: &str, dir: &Path) -> anyhow::Result<Self> {
         Self::spawn(vec![command], vec![address.to_owned()], dir, is_healthy)
     }
 
     /// Process ids, in the order of the addresses.
-    pub fn pids(&self) -> Vec<String> {
+    pub(crate) fn pids(&self) -> Vec<String> {
         self.processes.iter().map(|process| process.id().to_string()).collect()
     }
 
     /// Whether the first member is writing a checkpoint (Raft snapshot). It is always false for etcd.
-    pub fn writes_checkpoint(&self) -> bool {
+    pub(crate) fn writes_checkpoint(&self) -> bool {
         let mut entries = ["n1/checkpoints", "n1/tables"]
             .into_iter()
             .flat_map(|dir| fs::read_dir(self.dir.join(dir)))
@@ -130,16 +130,16 @@ impl Servers {
         entries.any(|entry| entry.path().extension().is_some_and(|extension| extension == "building"))
     }
 
-    pub fn kill(&mut self, member: usize) -> std::io::Result<()> {
+    pub(crate) fn kill(&mut self, member: usize) -> std::io::Result<()> {
         self.processes[member].kill()
     }
 
-    pub fn has_exited(&mut self, member: usize) -> std::io::Result<bool> {
+    pub(crate) fn has_exited(&mut self, member: usize) -> std::io::Result<bool> {
         Ok(self.processes[member].try_wait()?.is_some())
     }
 
     /// Kills and restarts all members, and returns the time until all are healthy.
-    pub fn kill_and_start(&mut self) -> anyhow::Result<Duration> {
+    pub(crate) fn kill_and_start(&mut self) -> anyhow::Result<Duration> {
         for process in &mut self.processes {
             process.kill()?;
             process.wait()?;
@@ -199,7 +199,7 @@ impl Servers {
 }
 
 /// Writes a CA, a server certificate and a client certificate for 127.0.0.1 into `dir`, with OpenSSL.
-pub fn issue_certificates(dir: &Path) -> anyhow::Result<()> {
+pub(crate) fn issue_certificates(dir: &Path) -> anyhow::Result<()> {
     fs::create_dir_all(dir)?;
     let leaf =
         "-CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE -addext subjectAltName=IP:127.0.0.1";
@@ -217,7 +217,7 @@ pub fn issue_certificates(dir: &Path) -> anyhow::Result<()> {
 }
 
 /// Returns unused loopback addresses. They are distinct, because all stay bound until the last is chosen.
-pub fn free_addresses(count: usize) -> std::io::Result<Vec<String>> {
+pub(crate) fn free_addresses(count: usize) -> std::io::Result<Vec<String>> {
     let listeners: Vec<TcpListener> =
         (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
     listeners.iter().map(|listener| Ok(listener.local_addr()?.to_string())).collect()

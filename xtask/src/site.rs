@@ -5,7 +5,7 @@ use anyhow::{Context as _, ensure};
 use crate::tidy::links;
 use crate::tools;
 
-pub fn run() -> anyhow::Result<()> {
+pub(crate) fn run() -> anyhow::Result<()> {
     ensure!(tools::on_path("mdbook"), "mdbook is not on PATH: install mdBook 0.5, such as conda-forge's");
     let site = tools::target().join("site");
     let mut mdbook = tools::program("mdbook", &["build", "--dest-dir"]);

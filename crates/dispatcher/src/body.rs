@@ -14,7 +14,7 @@ use crate::error::bad_request;
 use crate::limits::{MAX_JSON_BYTES, MAX_TEXT_PART_BYTES, UPLOAD_IDLE};
 
 /// Reads a text part of a form.
-pub async fn text_part(mut part: Part<'_>) -> Result<String, RestError> {
+pub(crate) async fn text_part(mut part: Part<'_>) -> Result<String, RestError> {
     let mut text = BytesMut::new();
     let name = part.name().unwrap_or_default().to_owned();
     while let Some(chunk) = part.chunk().await.map_err(form_error)? {
@@ -28,7 +28,7 @@ pub async fn text_part(mut part: Part<'_>) -> Result<String, RestError> {
 }
 
 /// Reads a JSON body as UTF-8 without a byte order mark. Its content type does not matter.
-pub async fn json_body(request: Request) -> Result<Bytes, RestError> {
+pub(crate) async fn json_body(request: Request) -> Result<Bytes, RestError> {
     Ok(text_body(request, MAX_JSON_BYTES, "the body").await?.into())
 }
 

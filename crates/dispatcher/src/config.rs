@@ -57,7 +57,7 @@ process_kit::config! {
 }
 
 /// Parses the name of an engine.
-pub fn engine(text: &str) -> Result<Engine, Rejection> {
+pub(crate) fn engine(text: &str) -> Result<Engine, Rejection> {
     match text.trim() {
         "process" => Ok(Engine::Process),
         "flink" => Ok(Engine::Flink),
@@ -189,7 +189,7 @@ process_kit::config! {
 
 impl DispatcherOptions {
     /// Returns the directory for buffered uploads: `web.tmpdir`, or else the system's temporary directory.
-    pub fn spool_directory(&self) -> PathBuf {
+    pub(crate) fn spool_directory(&self) -> PathBuf {
         if self.web_tmpdir.as_os_str().is_empty() { std::env::temp_dir() } else { self.web_tmpdir.clone() }
     }
 

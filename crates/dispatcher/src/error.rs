@@ -33,7 +33,7 @@ const STORE_REJECTED: &str = "the metastore has too many requests";
 impl ApiError {
     /// Returns true if the error is specific to the records that a step read or tried to write, so that the step may
     /// succeed for other records. Otherwise the store failed, or this dispatcher may not write.
-    pub fn is_of_its_records(&self) -> bool {
+    pub(crate) fn is_of_its_records(&self) -> bool {
         match self {
             Self::Refused(_) | Self::Record(_) => true,
             Self::Store(KvError::Rejected { code, .. }) => {
@@ -65,7 +65,7 @@ impl axum::response::IntoResponse for ApiError {
 }
 
 /// Converts a planner's rejection to a response. Except for 400 and 404, the message starts with the error code.
-pub fn of_refusal(rejection: &Rejection) -> RestError {
+pub(crate) fn of_refusal(rejection: &Rejection) -> RestError {
     let status = StatusCode::from_u16(rejection.class.http_status()).unwrap_or(StatusCode::CONFLICT);
     let text = match rejection.class {
         Class::BadRequest | Class::NotFound => rejection.text.clone(),
@@ -94,7 +94,7 @@ pub(crate) fn not_owner(rejection: Rejection) -> ApiError {
 }
 
 /// Converts the error of a read, or of a write that was certainly not applied.
-pub fn of_store(error: &KvError) -> RestError {
+pub(crate) fn of_store(error: &KvError) -> RestError {
     match error {
         // Without the code of `overloaded`, because an earlier step of the request may have been applied.
         _ if error.is_overload() => unavailable(format!("overloaded: {STORE_REJECTED}; try again later")),
@@ -117,7 +117,7 @@ pub fn of_store(error: &KvError) -> RestError {
 }
 
 /// Converts the error of a write whose outcome may be unknown. `status_route` is the request that reveals the outcome.
-pub fn outcome_unknown(error: &KvError, status_route: &str) -> RestError {
+pub(crate) fn outcome_unknown(error: &KvError, status_route: &str) -> RestError {
     match error {
         KvError::Unknown(_) => unavailable(format!(
             "no response from the metastore; the request may have been accepted; check {status_route}"
@@ -127,18 +127,18 @@ pub fn outcome_unknown(error: &KvError, status_route: &str) -> RestError {
 }
 
 /// Adds a `Retry-After` header of one second.
-pub fn retry_later(error: RestError) -> RestError {
+pub(crate) fn retry_later(error: RestError) -> RestError {
     error.with_header(header::RETRY_AFTER, HeaderValue::from_static("1"))
 }
 
 /// Returns the 503 for an upload while no node is alive.
-pub fn no_server_node() -> RestError {
+pub(crate) fn no_server_node() -> RestError {
     let text = "no node is alive; start a node, or set jobmanager.jobmaster.single.enable = false";
     with_code(unavailable(text), Class::NoServerNode.code())
 }
 
 /// Converts the failure of a planned transaction. `status_route` is the request that reveals an unknown outcome.
-pub fn of_failure(failure: Failure, status_route: &str) -> ApiError {
+pub(crate) fn of_failure(failure: Failure, status_route: &str) -> ApiError {
     match failure {
         Failure::Refused(rejection) => rejection.into(),
         Failure::Store(error) => outcome_unknown(&error, status_route).into(),
@@ -158,7 +158,7 @@ pub(crate) fn of_failed_sole_write(failure: Failure, status_route: &str) -> ApiE
 }
 
 /// Returns the 501 for a route that only a Flink cluster can serve.
-pub fn needs_flink(method: &Method, raw: &RawPath) -> RestError {
+pub(crate) fn needs_flink(method: &Method, raw: &RawPath) -> RestError {
     let text = format!(
         "{method} {} needs a Flink cluster: this dispatcher has none; set engine.flink.rest to forward such \
          requests",

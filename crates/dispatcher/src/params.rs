@@ -88,7 +88,7 @@ query_parameters! {
 }
 
 impl Stale {
-    pub fn freshness(&self) -> Freshness {
+    pub(crate) fn freshness(&self) -> Freshness {
         if self.stale == Some(true) { Freshness::Stale } else { Freshness::Linearizable }
     }
 }
@@ -99,13 +99,13 @@ pub(crate) fn actor_of(request: &Request) -> Actor {
 }
 
 /// Parses the query string of a request.
-pub fn query_of(request: &Request) -> Result<Query, RestError> {
+pub(crate) fn query_of(request: &Request) -> Result<Query, RestError> {
     Query::parse(request.uri().query())
 }
 
 /// Parses the query of one of Metastore's own routes, which rejects parameters that are not in `known`. Values are
 /// trimmed.
-pub fn parameters_of(request: &Request, known: &[&str]) -> Result<Query, RestError> {
+pub(crate) fn parameters_of(request: &Request, known: &[&str]) -> Result<Query, RestError> {
     let pairs = request.uri().query().unwrap_or_default().split('&');
     if let Some(name) =
         pairs.filter_map(|pair| pair.strip_suffix('=')).find(|name| LOSSY_FLAGS.contains(name))
@@ -133,7 +133,7 @@ fn unknown_parameter(name: &str, known: &[&str]) -> RestError {
 }
 
 /// Parses a boolean parameter. It is true if it has no value, and false if it is absent.
-pub fn flag_of(query: &Query, name: &str) -> Result<bool, RestError> {
+pub(crate) fn flag_of(query: &Query, name: &str) -> Result<bool, RestError> {
     match query.get(name).map(str::trim) {
         None => Ok(false),
         Some(text) if text.eq_ignore_ascii_case("false") => Ok(false),
@@ -143,7 +143,7 @@ pub fn flag_of(query: &Query, name: &str) -> Result<bool, RestError> {
 }
 
 /// Parses the parameter `timeout_ms`, capped at [`LONGEST_TIMEOUT`].
-pub fn timeout_of(query: &Query) -> Result<Option<Duration>, RestError> {
+pub(crate) fn timeout_of(query: &Query) -> Result<Option<Duration>, RestError> {
     let Some(text) = query.get("timeout_ms") else { return Ok(None) };
     match text.parse::<u64>() {
         Ok(ms) if ms > 0 => Ok(Some(Duration::from_millis(ms).min(LONGEST_TIMEOUT))),
@@ -154,7 +154,7 @@ pub fn timeout_of(query: &Query) -> Result<Option<Duration>, RestError> {
 }
 
 /// Parses the parameter `wait`, the duration of a long poll, capped at [`LONGEST_WAIT`].
-pub fn wait_of(query: &Query) -> Result<Option<Duration>, RestError> {
+pub(crate) fn wait_of(query: &Query) -> Result<Option<Duration>, RestError> {
     let Some(text) = query.non_empty("wait") else { return Ok(None) };
     match Duration::from_text(text) {
         Some(wait) => Ok(Some(wait.min(LONGEST_WAIT))),
@@ -163,18 +163,22 @@ pub fn wait_of(query: &Query) -> Result<Option<Duration>, RestError> {
 }
 
 /// Parses the parameter `revision`.
-pub fn revision_of(query: &Query) -> Result<Option<Revision>, RestError> {
+pub(crate) fn revision_of(query: &Query) -> Result<Option<Revision>, RestError> {
     above_zero(query, "revision")
 }
 
 /// Parses a numeric parameter. `expected` describes a valid value in the error.
-pub fn number_of<N: FromStr>(query: &Query, name: &str, expected: &str) -> Result<Option<N>, RestError> {
+pub(crate) fn number_of<N: FromStr>(
+    query: &Query,
+    name: &str,
+    expected: &str,
+) -> Result<Option<N>, RestError> {
     let Some(text) = query.non_empty(name) else { return Ok(None) };
     text.parse().map(Some).map_err(|_| bad_request(format!("{name}: expected {expected}, found \"{text}\"")))
 }
 
 /// Parses a numeric parameter that must be above 0.
-pub fn above_zero<N: FromStr + PartialOrd + Default>(
+pub(crate) fn above_zero<N: FromStr + PartialOrd + Default>(
     query: &Query,
     name: &str,
 ) -> Result<Option<N>, RestError> {
@@ -186,23 +190,23 @@ pub fn above_zero<N: FromStr + PartialOrd + Default>(
 }
 
 /// Parses the parameter `stale` on one of Flink's routes, where an invalid value counts as false.
-pub fn freshness_of(request: &Request) -> Result<Freshness, RestError> {
+pub(crate) fn freshness_of(request: &Request) -> Result<Freshness, RestError> {
     Ok(Freshness::of(&query_of(request)?))
 }
 
 /// Parses the parameter `stale` in a query that has other parameters too.
-pub fn stale_of(query: &Query) -> Result<Freshness, RestError> {
+pub(crate) fn stale_of(query: &Query) -> Result<Freshness, RestError> {
     Ok(Stale::among(query)?.freshness())
 }
 
 /// Parses a job id from a path. Fails with Flink's error.
-pub fn job_id_in_path(text: &str) -> Result<JobId, RestError> {
+pub(crate) fn job_id_in_path(text: &str) -> Result<JobId, RestError> {
     let id = job_id::parse(text).ok_or_else(|| RestError::bad_path_parameter("jobid", text))?;
     id.parse().map_err(|_| RestError::bad_path_parameter("jobid", text))
 }
 
 /// Rejects malformed ids in a path. Flink does this before any other check.
-pub fn check_ids(parameters: &RawPathParams) -> Result<(), RestError> {
+pub(crate) fn check_ids(parameters: &RawPathParams) -> Result<(), RestError> {
     let is_id = |name| matches!(name, "jobid" | "triggerid" | "vertexid");
     match parameters.iter().find(|(name, value)| is_id(*name) && job_id::parse(value).is_none()) {
         Some((name, value)) => Err(RestError::bad_path_parameter(name, value)),
@@ -211,7 +215,7 @@ pub fn check_ids(parameters: &RawPathParams) -> Result<(), RestError> {
 }
 
 /// Parses a JAR id from a path. An id with a slash gets 404, because Flink would treat it as another route.
-pub fn jar_id_in_path(
+pub(crate) fn jar_id_in_path(
     Path(jar_id): Path<String>,
     raw: &RawPath,
     method: &Method,
@@ -224,18 +228,18 @@ pub fn jar_id_in_path(
 }
 
 /// Returns the path as the client sent it, before normalization.
-pub fn raw_path(request: &Request) -> RawPath {
+pub(crate) fn raw_path(request: &Request) -> RawPath {
     let sent = request.extensions().get::<RawPath>().cloned();
     sent.unwrap_or_else(|| RawPath(request.uri().path().to_owned()))
 }
 
 /// Returns Flink's 404 for a method and path without a handler.
-pub fn no_route(method: &Method, raw: &str) -> RestError {
+pub(crate) fn no_route(method: &Method, raw: &str) -> RestError {
     if method == Method::GET { RestError::no_such_file(raw) } else { RestError::no_route(raw) }
 }
 
 /// Responds with 404 to a request that matches no route.
-pub async fn fallback(request: Request) -> Response {
+pub(crate) async fn fallback(request: Request) -> Response {
     no_route(request.method(), &raw_path(&request).0).into_response()
 }
 

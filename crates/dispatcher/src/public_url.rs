@@ -47,7 +47,7 @@ const ROUTE_ROOTS: &[&str] = &[
 
 /// The base URL of a dispatcher. The router stores one in the extensions of each request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct PublicUrl {
+pub(crate) struct PublicUrl {
     is_https: bool,
     authority: String,
     /// Empty, or a path with a leading and without a trailing slash.
@@ -56,12 +56,12 @@ pub struct PublicUrl {
 
 impl PublicUrl {
     /// Parses `[http[s]://]HOST[:PORT][/PREFIX]`. The error does not repeat a value that may hold a password.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
         Self::parse_as(text, "http")
     }
 
     /// Like [`Self::parse`]; a text without a scheme gets `default_scheme`.
-    pub fn parse_as(text: &str, default_scheme: &str) -> Result<Self, String> {
+    pub(crate) fn parse_as(text: &str, default_scheme: &str) -> Result<Self, String> {
         let text = text.trim();
         if text.contains('@') {
             return Err("must not contain credentials: the value is published to every client".into());
@@ -85,17 +85,17 @@ impl PublicUrl {
     }
 
     /// The URL of a port that is reached directly.
-    pub fn of_address(address: SocketAddr, is_https: bool) -> Self {
+    pub(crate) fn of_address(address: SocketAddr, is_https: bool) -> Self {
         Self { is_https, authority: address.to_string(), prefix: String::new() }
     }
 
     /// The URL of the dispatcher that serves a request.
-    pub fn of(request: &Request) -> Self {
+    pub(crate) fn of(request: &Request) -> Self {
         request.extensions().get().cloned().unwrap_or_default()
     }
 
     /// Applies the `X-Forwarded-Proto`, `-Host` and `-Prefix` headers of a proxy. Malformed ones are ignored.
-    pub fn forwarded(&self, headers: &HeaderMap) -> Self {
+    pub(crate) fn forwarded(&self, headers: &HeaderMap) -> Self {
         // Each proxy of a chain appends a value, so the first is the client's view.
         let first = |name: &str| Some(headers.get(name)?.to_str().ok()?.split(',').next()?.trim());
         let (proto, prefix) = (first("x-forwarded-proto"), first("x-forwarded-prefix").and_then(prefix_of));
@@ -108,31 +108,31 @@ impl PublicUrl {
         }
     }
 
-    pub fn is_https(&self) -> bool {
+    pub(crate) fn is_https(&self) -> bool {
         self.is_https
     }
 
-    pub fn prefix(&self) -> &str {
+    pub(crate) fn prefix(&self) -> &str {
         &self.prefix
     }
 
     /// `HOST[:PORT][/PREFIX]`, the form in a node's record.
-    pub fn address(&self) -> String {
+    pub(crate) fn address(&self) -> String {
         format!("{}{}", self.authority, self.prefix)
     }
 
     /// The whole URL, without a trailing slash.
-    pub fn absolute(&self) -> String {
+    pub(crate) fn absolute(&self) -> String {
         format!("{}://{}", if self.is_https { "https" } else { "http" }, self.address())
     }
 
     /// The path under which the client reaches a route.
-    pub fn path(&self, route: &str) -> String {
+    pub(crate) fn path(&self, route: &str) -> String {
         format!("{}{route}", self.prefix)
     }
 
     /// Returns the part of a request's path after the prefix, or `None` if the proxy has already removed the prefix.
-    pub fn strip<'a>(&self, path: &'a str) -> Option<&'a str> {
+    pub(crate) fn strip<'a>(&self, path: &'a str) -> Option<&'a str> {
         let rest =
             path.strip_prefix(&self.prefix).filter(|_| !self.prefix.is_empty() && !self.is_ambiguous())?;
         (rest.is_empty() || rest.starts_with('/')).then_some(rest)

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 /// The states of a Flink job, in the order of Flink's enum.
-pub const JOB_STATES: [&str; 11] = [
+pub(crate) const JOB_STATES: [&str; 11] = [
     "INITIALIZING",
     "CREATED",
     "RUNNING",

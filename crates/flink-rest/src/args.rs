@@ -1,7 +1,7 @@
 //! Splits a string into program arguments by Flink's rules.
 
 /// Splits a command line at white space, except inside `"..."` and `'...'`. All quote characters are removed.
-pub fn split_command_line(text: &str) -> Vec<String> {
+pub(crate) fn split_command_line(text: &str) -> Vec<String> {
     let mut words = Vec::new();
     let mut rest = text.trim_start();
     while let Some(first) = rest.chars().next() {
@@ -35,7 +35,7 @@ fn closing_quote(text: &str, quote: char) -> Option<usize> {
 }
 
 /// Splits a comma-separated list; there is no quoting.
-pub fn split_comma_list(text: &str) -> Vec<String> {
+pub(crate) fn split_comma_list(text: &str) -> Vec<String> {
     if text.is_empty() { Vec::new() } else { text.split(',').map(str::to_owned).collect() }
 }
 

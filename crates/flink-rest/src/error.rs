@@ -11,7 +11,7 @@ use crate::respond;
 /// Flink's exception class for most rejected requests. Clients print it, and some match on it.
 pub const REST_HANDLER_EXCEPTION: &str = "org.apache.flink.runtime.rest.handler.RestHandlerException";
 /// Flink's exception class for a missing resource.
-pub const NOT_FOUND_EXCEPTION: &str = "org.apache.flink.runtime.rest.NotFoundException";
+pub(crate) const NOT_FOUND_EXCEPTION: &str = "org.apache.flink.runtime.rest.NotFoundException";
 
 /// An error response: its status, messages and additional headers.
 #[derive(Debug, Clone, Error, PartialEq, Eq)]
@@ -57,7 +57,7 @@ impl RestError {
     }
 
     /// Creates the 400 for a malformed body. `format` is Flink's class name for the expected body.
-    pub fn bad_format(format: &str) -> Self {
+    pub(crate) fn bad_format(format: &str) -> Self {
         Self::handler(StatusCode::BAD_REQUEST, format!("Request did not match expected format {format}."))
     }
 

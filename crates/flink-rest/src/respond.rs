@@ -7,7 +7,7 @@ use http::{HeaderValue, StatusCode};
 use serde::Serialize;
 
 /// Flink's content type, in its exact spelling.
-pub const JSON_CONTENT_TYPE: &str = "application/json; charset=UTF-8";
+pub(crate) const JSON_CONTENT_TYPE: &str = "application/json; charset=UTF-8";
 
 /// Builds a response with a JSON body.
 pub fn json(status: StatusCode, body: &impl Serialize) -> Response {

@@ -110,7 +110,7 @@ pub const BODY_FIELDS: &[&str] = &[
 ];
 
 /// Flink's query parameter names for some of the fields. `/run-async` also accepts them in the body.
-pub const ALIASES: &[&str] = &["entry-class", "program-args", "programArg"];
+pub(crate) const ALIASES: &[&str] = &["entry-class", "program-args", "programArg"];
 
 /// The keys of `flinkConfiguration` that name a savepoint: since Flink 1.20, and before it.
 pub const SAVEPOINT_KEYS: [&str; 2] = ["execution.state-recovery.path", "execution.savepoint.path"];

@@ -6,7 +6,7 @@ use crate::run_request::RunRequest;
 /// The maximum length of a program argument, without its terminating NUL (`MAX_ARG_STRLEN`).
 pub const MAX_ARGUMENT_BYTES: usize = 128 * 1024 - 1;
 /// The maximum length of a savepoint path. It is passed in an environment variable, whose name counts toward the limit.
-pub const MAX_SAVEPOINT_PATH_BYTES: usize = MAX_ARGUMENT_BYTES - "JOB_SAVEPOINT_PATH=".len();
+pub(crate) const MAX_SAVEPOINT_PATH_BYTES: usize = MAX_ARGUMENT_BYTES - "JOB_SAVEPOINT_PATH=".len();
 
 /// Fails if the request could never start. The error names the field.
 pub fn check(request: &RunRequest) -> Result<(), String> {

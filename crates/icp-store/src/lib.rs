@@ -37,7 +37,7 @@ pub use package::digest::Digest;
 pub use package::error::StoreError;
 pub use package::manifest::{FileEntry, Manifest};
 pub use package::modes::Modes;
-pub use package::paths::{PathError, check_path, check_tree};
+pub use package::paths::{PathError, check_path};
 pub use store::staging::{FileWriter, PartWriter, Sealed, Staging};
 pub use store::sweep::SweepReport;
 pub use store::verify::{FileState, VerifyReport};
@@ -50,15 +50,15 @@ pub mod limits {
     /// Maximum number of files in a package.
     pub const MAX_FILES: usize = 4096;
     /// Maximum number of empty directories in a package.
-    pub const MAX_EMPTY_DIRECTORIES: usize = 4096;
+    pub(crate) const MAX_EMPTY_DIRECTORIES: usize = 4096;
     /// Maximum size of a manifest as JSON. It must fit into one value of the replicated store, with a margin.
     pub const MAX_MANIFEST_BYTES: usize = 1024 * 1024;
     /// Maximum length of a path within a package.
     pub const MAX_PATH_BYTES: usize = 1024;
     /// Maximum length of one path component, as in common file systems.
-    pub const MAX_PART_BYTES: usize = 255;
+    pub(crate) const MAX_PART_BYTES: usize = 255;
     /// Maximum number of directories above a file.
     pub const MAX_DEPTH: usize = 64;
     /// Default free space that a node reserves for other uses. A package that would need it is rejected.
-    pub const DEFAULT_MIN_FREE_BYTES: u64 = 256 * 1024 * 1024;
+    pub(crate) const DEFAULT_MIN_FREE_BYTES: u64 = 256 * 1024 * 1024;
 }

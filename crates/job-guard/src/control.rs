@@ -27,7 +27,7 @@ impl Boottime {
     }
 
     /// Creates a point from nanoseconds since boot.
-    pub fn from_ns(ns: u64) -> Self {
+    pub(crate) fn from_ns(ns: u64) -> Self {
         Self(ns)
     }
 

@@ -25,7 +25,7 @@ use crate::sys::SignalTimer;
 const LEAD: Duration = Duration::from_millis(200);
 
 /// The armed timers. Dropping this disarms them, so do that only after init has been sent SIGKILL.
-pub struct Deadline {
+pub(crate) struct Deadline {
     due: Boottime,
     wake: OwnedFd,
     resume: SignalTimer,
@@ -34,7 +34,7 @@ pub struct Deadline {
 
 impl Deadline {
     /// Arms the timers. A child does not inherit those that send a signal.
-    pub fn arm(deadline: Boottime) -> io::Result<Self> {
+    pub(crate) fn arm(deadline: Boottime) -> io::Result<Self> {
         let mut timers = Self {
             due: deadline,
             wake: timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC)?,
@@ -46,7 +46,7 @@ impl Deadline {
     }
 
     /// Replaces the deadline.
-    pub fn set(&mut self, deadline: Boottime) -> io::Result<()> {
+    pub(crate) fn set(&mut self, deadline: Boottime) -> io::Result<()> {
         self.due = due_before(deadline);
         let due = Duration::from_nanos(self.due.as_ns());
         // The time 0 would disarm a timer.
@@ -59,7 +59,7 @@ impl Deadline {
     }
 
     /// True once the guard must kill the attempt.
-    pub fn is_due(&self) -> bool {
+    pub(crate) fn is_due(&self) -> bool {
         self.due.left().is_zero()
     }
 }

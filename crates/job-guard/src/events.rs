@@ -12,7 +12,7 @@ use super::sys;
 
 /// An event that wakes the guard.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Event {
+pub(crate) enum Event {
     /// The parent sent a command.
     Ordered(Order),
     /// The deadline is reached.
@@ -24,25 +24,25 @@ pub enum Event {
 }
 
 /// The event sources of one attempt.
-pub struct Events {
+pub(crate) struct Events {
     child: OwnedFd,
     orders: Orders,
 }
 
 impl Events {
     /// Watches `child`, which is init or the scan before it, and reads commands from stdin. `orders` holds the commands that were read before the start.
-    pub fn new(child: Pid, orders: Orders) -> io::Result<Self> {
+    pub(crate) fn new(child: Pid, orders: Orders) -> io::Result<Self> {
         Ok(Self { child: pidfd_open(child, PidfdFlags::empty())?, orders })
     }
 
     /// Returns the commands that have been read but not executed.
-    pub fn into_orders(self) -> Orders {
+    pub(crate) fn into_orders(self) -> Orders {
         self.orders
     }
 
     /// Waits for the next event. The child's exit has priority, so a program that exited by itself is recorded as such,
     /// however late the guard notices. The deadline has priority over commands, so a late renewal is ignored.
-    pub fn next(&mut self, deadline: &Deadline) -> Event {
+    pub(crate) fn next(&mut self, deadline: &Deadline) -> Event {
         loop {
             let stdin = io::stdin();
             let wait = self.orders.is_empty() && !deadline.is_due();
@@ -66,7 +66,7 @@ impl Events {
 
 /// Commands that have been read but not yet executed.
 #[derive(Default)]
-pub struct Orders {
+pub(crate) struct Orders {
     complete: VecDeque<Order>,
     /// An incomplete line.
     rest: Vec<u8>,

@@ -19,7 +19,9 @@ pub type Secrets = BTreeMap<String, Vec<u8>>;
 /// An attempt's settings beyond its spec. It has no `Debug`, because of the secrets.
 #[derive(Default)]
 pub struct Extras {
+    /// The CPUs of the attempt, in thousandths.
     pub cpu_millis: Option<u64>,
+    /// The variables whose values contain secrets.
     pub secret_variables: BTreeMap<String, String>,
     /// What to hide in the output, in the format of the guard's [`crate::NewMask`]. It has no NUL character.
     pub hidden: String,

@@ -23,7 +23,7 @@ use super::sys::{self, Forked};
 use super::{extras, tree};
 
 /// Init's ends of the pipes.
-pub struct Ends {
+pub(crate) struct Ends {
     pub stdout: OwnedFd,
     pub stderr: OwnedFd,
     pub report: OwnedFd,
@@ -32,7 +32,7 @@ pub struct Ends {
 
 /// Init's report to the guard, sent as one line of JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum InitReport {
+pub(crate) enum InitReport {
     /// The program could not be started, and why.
     NotStarted(String),
     /// The program ended, with this raw wait status.
@@ -51,7 +51,7 @@ impl InitReport {
 }
 
 /// An init process that has finished its setup.
-pub struct Started {
+pub(crate) struct Started {
     pub pid: Pid,
     pub isolation: Isolation,
     /// The limits that its control groups enforce.
@@ -273,7 +273,7 @@ fn kill_descendants() {
 }
 
 /// Splits a raw wait status into the exit code and the signal.
-pub fn code_and_signal(raw: i32) -> (Option<i32>, Option<i32>) {
+pub(crate) fn code_and_signal(raw: i32) -> (Option<i32>, Option<i32>) {
     let status = ExitStatus::from_raw(raw);
     (status.code(), status.signal())
 }

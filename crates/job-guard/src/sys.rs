@@ -14,13 +14,13 @@ use rustix::process::Pid;
 const ORDINARY: [libc::c_int; 5] = [libc::SIGTERM, libc::SIGINT, libc::SIGHUP, libc::SIGQUIT, libc::SIGPIPE];
 
 /// Ignores [`ORDINARY`] signals.
-pub fn ignore_ordinary_signals() -> io::Result<()> {
+pub(crate) fn ignore_ordinary_signals() -> io::Result<()> {
     ORDINARY.iter().try_for_each(|signal| set_handler(*signal, libc::SIG_IGN))
 }
 
 /// Restores the default signal handling for the program. It runs between fork and exec, so it makes only
 /// async-signal-safe calls.
-pub fn reset_signals() -> io::Result<()> {
+pub(crate) fn reset_signals() -> io::Result<()> {
     ORDINARY.iter().try_for_each(|signal| set_handler(*signal, libc::SIG_DFL))?;
     // SAFETY: the set is initialised by sigemptyset before it is used.
     unsafe {
@@ -31,7 +31,7 @@ pub fn reset_signals() -> io::Result<()> {
 }
 
 /// Closes this process's stdout, and puts a copy of `fd` in its place.
-pub fn replace_stdout(fd: BorrowedFd<'_>) -> io::Result<()> {
+pub(crate) fn replace_stdout(fd: BorrowedFd<'_>) -> io::Result<()> {
     // SAFETY: both descriptors are open, and no Rust value owns stdout.
     check(unsafe { libc::dup2(fd.as_raw_fd(), libc::STDOUT_FILENO) })
 }
@@ -60,7 +60,7 @@ fn term_and_child() -> libc::sigset_t {
 }
 
 /// Blocks SIGTERM and SIGCHLD, to be taken by [`next_signal`]; or unblocks them.
-pub fn block_term_and_child(block: bool) -> io::Result<()> {
+pub(crate) fn block_term_and_child(block: bool) -> io::Result<()> {
     let how = if block { libc::SIG_BLOCK } else { libc::SIG_UNBLOCK };
     // SAFETY: a valid set, no old set asked for.
     check(unsafe { libc::sigprocmask(how, &term_and_child(), ptr::null_mut()) })
@@ -68,18 +68,18 @@ pub fn block_term_and_child(block: bool) -> io::Result<()> {
 
 /// Makes SIGTERM deliverable again in a process that inherited "ignored" (blocked signals that are ignored are
 /// dropped).
-pub fn accept_term() -> io::Result<()> {
+pub(crate) fn accept_term() -> io::Result<()> {
     set_handler(libc::SIGTERM, libc::SIG_DFL)
 }
 
 /// Waits for SIGTERM or SIGCHLD, which must be blocked.
-pub fn next_signal() -> libc::c_int {
+pub(crate) fn next_signal() -> libc::c_int {
     // SAFETY: a valid set; no details are asked for.
     unsafe { libc::sigwaitinfo(&term_and_child(), ptr::null_mut()) }
 }
 
 /// Sends SIGTERM to every other process of the PID namespace, if the caller is its init.
-pub fn terminate_namespace() {
+pub(crate) fn terminate_namespace() {
     if rustix::process::getpid().is_init() {
         // SAFETY: the call takes only numbers.
         unsafe { libc::kill(-1, libc::SIGTERM) };
@@ -87,11 +87,11 @@ pub fn terminate_namespace() {
 }
 
 /// A timer on CLOCK_BOOTTIME, at whose expiry the kernel sends a signal to this process.
-pub struct SignalTimer(libc::timer_t);
+pub(crate) struct SignalTimer(libc::timer_t);
 
 impl SignalTimer {
     /// Creates a timer that is not armed.
-    pub fn new(signal: libc::c_int) -> io::Result<Self> {
+    pub(crate) fn new(signal: libc::c_int) -> io::Result<Self> {
         // SAFETY: zero is valid for every field.
         let mut event: libc::sigevent = unsafe { std::mem::zeroed() };
         event.sigev_notify = libc::SIGEV_SIGNAL;
@@ -103,7 +103,7 @@ impl SignalTimer {
     }
 
     /// Makes the timer expire once, at this time since boot.
-    pub fn set(&self, at: Duration) -> io::Result<()> {
+    pub(crate) fn set(&self, at: Duration) -> io::Result<()> {
         // SAFETY: the struct has only integers, for which zero is valid.
         let mut value: libc::itimerspec = unsafe { std::mem::zeroed() };
         value.it_value.tv_sec = at.as_secs().try_into().map_err(io::Error::other)?;
@@ -121,7 +121,7 @@ impl Drop for SignalTimer {
 }
 
 /// Which side of a fork this is.
-pub enum Forked {
+pub(crate) enum Forked {
     /// The parent, with the child's PID.
     Parent(Pid),
     /// The child.
@@ -138,7 +138,7 @@ const CLONE_INTO_CGROUP: u64 = 0x2_0000_0000;
 /// # Safety
 /// The process must have a single thread: the child gets only the calling one, and locks held by others would
 /// stay held.
-pub unsafe fn fork_into(flags: libc::c_int, group: Option<BorrowedFd<'_>>) -> io::Result<Forked> {
+pub(crate) unsafe fn fork_into(flags: libc::c_int, group: Option<BorrowedFd<'_>>) -> io::Result<Forked> {
     let pid = match group {
         // SAFETY: no stack is given, so the child runs on a copy of ours as after fork(); no pointers are passed.
         None => unsafe { libc::syscall(libc::SYS_clone, flags | libc::SIGCHLD, 0, 0, 0, 0) },
@@ -160,14 +160,14 @@ pub unsafe fn fork_into(flags: libc::c_int, group: Option<BorrowedFd<'_>>) -> io
 }
 
 /// Ends this process at once, without running anything of the process it was forked from.
-pub fn exit_now(code: i32) -> ! {
+pub(crate) fn exit_now(code: i32) -> ! {
     // SAFETY: _exit takes any number and does not return.
     unsafe { libc::_exit(code) }
 }
 
 /// Returns which descriptors are readable or have no writer. With `wait`, blocks until one of them is. An interrupted
 /// call reports none.
-pub fn readable<const N: usize>(of: [BorrowedFd<'_>; N], wait: bool) -> [bool; N] {
+pub(crate) fn readable<const N: usize>(of: [BorrowedFd<'_>; N], wait: bool) -> [bool; N] {
     let mut polls = of.map(|fd| libc::pollfd { fd: fd.as_raw_fd(), events: libc::POLLIN, revents: 0 });
     // SAFETY: N valid entries.
     let ready = unsafe { libc::poll(polls.as_mut_ptr(), N as libc::nfds_t, if wait { -1 } else { 0 }) };
@@ -175,21 +175,21 @@ pub fn readable<const N: usize>(of: [BorrowedFd<'_>; N], wait: bool) -> [bool; N
 }
 
 /// Returns true if the pipe has data, or no writer, within the timeout.
-pub fn readable_within(pipe: BorrowedFd<'_>, timeout: Duration) -> bool {
+pub(crate) fn readable_within(pipe: BorrowedFd<'_>, timeout: Duration) -> bool {
     let mut poll = libc::pollfd { fd: pipe.as_raw_fd(), events: libc::POLLIN, revents: 0 };
     // SAFETY: one valid entry.
     unsafe { libc::poll(&mut poll, 1, timeout.as_millis().try_into().unwrap_or(libc::c_int::MAX)) > 0 }
 }
 
 /// True if every other end of the pipe is closed.
-pub fn is_hung_up(pipe: BorrowedFd<'_>) -> bool {
+pub(crate) fn is_hung_up(pipe: BorrowedFd<'_>) -> bool {
     let mut poll = libc::pollfd { fd: pipe.as_raw_fd(), events: 0, revents: 0 };
     // SAFETY: one valid entry, no waiting.
     unsafe { libc::poll(&mut poll, 1, 0) > 0 && poll.revents & libc::POLLHUP != 0 }
 }
 
 /// Gives a new mount namespace a /proc that shows its own processes, and keeps our mounts out of the host's.
-pub fn mount_own_proc() -> io::Result<()> {
+pub(crate) fn mount_own_proc() -> io::Result<()> {
     mount(Path::new("none"), Path::new("/"), "", libc::MS_REC | libc::MS_SLAVE, "")?;
     mount(
         Path::new("proc"),
@@ -201,7 +201,7 @@ pub fn mount_own_proc() -> io::Result<()> {
 }
 
 /// Calls mount(2). An empty `kind` or `options` means none.
-pub fn mount(
+pub(crate) fn mount(
     source: &Path,
     target: &Path,
     kind: &str,
@@ -219,19 +219,19 @@ pub fn mount(
 }
 
 /// Detaches the mount at `target` and all mounts below it.
-pub fn detach_mount(target: &CStr) -> io::Result<()> {
+pub(crate) fn detach_mount(target: &CStr) -> io::Result<()> {
     // SAFETY: the string ends with NUL.
     check(unsafe { libc::umount2(target.as_ptr(), libc::MNT_DETACH) })
 }
 
 /// Gives this process its own System V IPC objects and POSIX message queues.
-pub fn unshare_ipc() -> io::Result<()> {
+pub(crate) fn unshare_ipc() -> io::Result<()> {
     // SAFETY: this flag affects neither memory nor descriptors.
     check(unsafe { libc::unshare(libc::CLONE_NEWIPC) })
 }
 
 /// Keeps programs from inheriting this descriptor, unless it is a standard stream.
-pub fn close_on_exec(descriptor: RawFd) {
+pub(crate) fn close_on_exec(descriptor: RawFd) {
     if descriptor > libc::STDERR_FILENO {
         // SAFETY: this only sets a flag, and fails if the descriptor is not open.
         unsafe { libc::fcntl(descriptor, libc::F_SETFD, libc::FD_CLOEXEC) };
@@ -239,7 +239,7 @@ pub fn close_on_exec(descriptor: RawFd) {
 }
 
 /// Runs `access` with the file system ids of another user. It affects only this thread, and only with privileges.
-pub fn with_file_ids<T>(uid: u32, gid: u32, access: impl FnOnce() -> T) -> T {
+pub(crate) fn with_file_ids<T>(uid: u32, gid: u32, access: impl FnOnce() -> T) -> T {
     // SAFETY: these calls take and return plain numbers.
     let set = |uid, gid| unsafe { (libc::setfsuid(uid) as u32, libc::setfsgid(gid) as u32) };
     let (own_uid, own_gid) = set(uid, gid);
@@ -249,7 +249,7 @@ pub fn with_file_ids<T>(uid: u32, gid: u32, access: impl FnOnce() -> T) -> T {
 }
 
 /// Returns the peak resident bytes of the largest reaped descendant, and the CPU time of all in milliseconds.
-pub fn usage_of_children() -> Option<(u64, u64)> {
+pub(crate) fn usage_of_children() -> Option<(u64, u64)> {
     // SAFETY: the struct has only integers, for which zero is valid.
     let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
     // SAFETY: the pointer is valid for the call.

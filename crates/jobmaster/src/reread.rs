@@ -33,16 +33,16 @@ pub(crate) async fn reread(kv: &dyn Kv, known: Vec<(Bytes, Revision)>) -> Result
 pub(crate) struct Pages(Option<RangeRequest>);
 
 impl Pages {
-    pub fn records(prefix: &str, size: usize) -> Self {
+    pub(crate) fn records(prefix: &str, size: usize) -> Self {
         Self(Some(RangeRequest { limit: size as i64, ..RangeRequest::prefix(prefix.to_owned()) }))
     }
 
-    pub fn keys(prefix: &str, size: usize) -> Self {
+    pub(crate) fn keys(prefix: &str, size: usize) -> Self {
         Self(Self::records(prefix, size).0.map(|request| RangeRequest { keys_only: true, ..request }))
     }
 
     /// Returns the next page, or `None` after the last.
-    pub async fn next(&mut self, kv: &dyn Kv) -> Result<Option<Vec<Arc<KeyValue>>>, KvError> {
+    pub(crate) async fn next(&mut self, kv: &dyn Kv) -> Result<Option<Vec<Arc<KeyValue>>>, KvError> {
         let Some(request) = self.0.take() else { return Ok(None) };
         let page = kv.range(request.clone()).await?.value;
         self.0 = page.kvs.last().filter(|_| page.more).map(|last| {

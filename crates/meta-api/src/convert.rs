@@ -8,9 +8,9 @@ mod txn;
 pub use event::{event_from_wire, event_to_wire};
 pub use kv::{
     delete_reply_from_wire, delete_reply_to_wire, delete_request_from_wire, delete_request_to_wire,
-    key_value_from_wire, key_value_into_wire, key_value_to_wire, put_reply_from_wire, put_reply_to_wire,
-    put_request_from_wire, put_request_to_wire, range_reply_from_wire, range_reply_to_wire,
-    range_request_from_wire, range_request_to_wire,
+    key_value_into_wire, key_value_to_wire, put_reply_from_wire, put_reply_to_wire, put_request_from_wire,
+    put_request_to_wire, range_reply_from_wire, range_reply_to_wire, range_request_from_wire,
+    range_request_to_wire,
 };
 pub use txn::{txn_from_wire, txn_reply_from_wire, txn_reply_to_wire, txn_to_wire};
 

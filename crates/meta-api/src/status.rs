@@ -24,8 +24,6 @@ pub const DEADLINE_EXCEEDED: &str = "context deadline exceeded";
 pub const NOT_FOR_LEARNER: &str = "etcdserver: rpc not supported for learner";
 /// The replicas' states differ. No requests are served until an operator clears the alarm.
 pub const CORRUPT: &str = "etcdserver: corrupt cluster";
-/// The watch stream was closed.
-pub const WATCH_CANCELED: &str = "etcdserver: watch canceled";
 /// The replica has not caught up since it started. The request was not executed.
 pub const NOT_SERVING: &str = "metastore: the replica is still catching up";
 
@@ -36,7 +34,7 @@ pub const NO_CREDENTIAL: &str = "metastore: this cluster is secured: present a c
 pub const TOKEN: &str = "token";
 
 /// The trailer that carries the compact revision with a "has been compacted" error.
-pub const COMPACT_REVISION_HEADER: &str = "metastore-compact-revision";
+pub(crate) const COMPACT_REVISION_HEADER: &str = "metastore-compact-revision";
 
 /// Returns the gRPC status for a rejection.
 pub fn refusal_to_status(rejection: &Rejection) -> Status {

@@ -27,7 +27,7 @@ use retry_policy::Policy;
 use crate::kv::{Kv, KvError};
 
 /// The maximum number of times that [`commit`] sends a transaction before it returns the error.
-pub const MAX_SENDS: u32 = 8;
+pub(crate) const MAX_SENDS: u32 = 8;
 /// Backoff between two sends. With [`MAX_SENDS`], the delays add up to between one and two seconds.
 const RESEND: Policy = Policy::new(Duration::from_millis(20), Duration::from_millis(640));
 

@@ -51,4 +51,4 @@ pub use server::ports::Ports;
 /// The version of etcd's API that a replica implements and reports. Clients parse it.
 pub const ETCD_VERSION: &str = "3.7.0";
 /// The etcd version that a replica reports for the cluster as a whole.
-pub const CLUSTER_VERSION: &str = "3.7.0";
+pub(crate) const CLUSTER_VERSION: &str = "3.7.0";

@@ -12,7 +12,7 @@ const HTTPS: &str = "https://";
 const REST_PORT: u16 = 8081;
 
 /// Validates an item of a list of store endpoints, and adds the default port. An empty item stays empty.
-pub fn store_endpoint(item: &str) -> Result<String, String> {
+pub(crate) fn store_endpoint(item: &str) -> Result<String, String> {
     let item = list_item(item);
     if item.is_empty() {
         return Ok(String::new());
@@ -26,22 +26,22 @@ pub fn store_endpoint(item: &str) -> Result<String, String> {
 }
 
 /// Trims an item of a list. It may have one stray quote, because a quoted list is split at its commas first.
-pub fn list_item(item: &str) -> &str {
+pub(crate) fn list_item(item: &str) -> &str {
     text::trim(item).trim_matches(['"', '\''])
 }
 
 /// Whether an address starts with `https://` or `unixs://`.
-pub fn is_tls(address: &str) -> bool {
+pub(crate) fn is_tls(address: &str) -> bool {
     address::strip_https(address).is_some() || SocketUrl::of(address).is_some_and(|socket| socket.is_tls())
 }
 
 /// Returns an address without its scheme.
-pub fn without_scheme(address: &str) -> &str {
+pub(crate) fn without_scheme(address: &str) -> &str {
     address.split_once("://").map_or(address, |(_, rest)| rest).trim_end_matches('/')
 }
 
 /// Returns an address with the scheme `https`, or `unixs` if it is a socket.
-pub fn with_tls(address: &str) -> String {
+pub(crate) fn with_tls(address: &str) -> String {
     match SocketUrl::of(address) {
         Some(socket) => socket.with_tls().to_string(),
         None => format!("{HTTPS}{}", without_scheme(address)),
@@ -49,7 +49,7 @@ pub fn with_tls(address: &str) -> String {
 }
 
 /// Returns a dispatcher's URL without a trailing slash. `tls` selects the scheme if the item has none.
-pub fn dispatcher_url(item: &str, tls: bool) -> Result<String, String> {
+pub(crate) fn dispatcher_url(item: &str, tls: bool) -> Result<String, String> {
     if item.contains(['@', '?', '#']) {
         // The item is not quoted, because it may hold a password.
         return Err(
@@ -74,19 +74,19 @@ pub fn dispatcher_url(item: &str, tls: bool) -> Result<String, String> {
 }
 
 /// Whether a token may be sent to this URL: over TLS, or to this host.
-pub fn protects_token(url: &str) -> bool {
+pub(crate) fn protects_token(url: &str) -> bool {
     Url::parse(url).is_ok_and(|url| url.scheme() == "https") || is_loopback(url)
 }
 
 /// Whether a URL names this host by a loopback address.
-pub fn is_loopback(url: &str) -> bool {
+pub(crate) fn is_loopback(url: &str) -> bool {
     let Ok(url) = Url::parse(url) else { return false };
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
     host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
 /// Returns the host of a URL or of `HOST:PORT`, in the form in which hosts are compared. A socket has none.
-pub fn host_of(address: &str) -> Option<String> {
+pub(crate) fn host_of(address: &str) -> Option<String> {
     if SocketUrl::of(address).is_some() {
         return None;
     }
@@ -95,7 +95,7 @@ pub fn host_of(address: &str) -> Option<String> {
 }
 
 /// Whether an endpoint or a dispatcher's URL is a socket or a loopback address.
-pub fn is_on_this_host(address: &str) -> bool {
+pub(crate) fn is_on_this_host(address: &str) -> bool {
     SocketUrl::of(address).is_some() || is_loopback(&format!("http://{}", without_scheme(address)))
 }
 

@@ -23,7 +23,7 @@ const MAX_DURATION: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 /// The resolved settings of a command: the addresses of one cluster, the credentials and the output format.
 #[derive(Debug, Clone, Default)]
-pub struct Globals {
+pub(crate) struct Globals {
     /// Client addresses of replicas. Those that use TLS start with `https://`. Empty if only dispatchers are known.
     pub endpoints: Vec<String>,
     /// URLs of dispatchers. If empty, they are discovered through the store.
@@ -66,7 +66,7 @@ pub struct Globals {
 
 /// How persistent a command is.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Retries {
+pub(crate) enum Retries {
     /// For a probe of one dispatcher.
     Never,
     /// Repeats what fails quickly, so that `--command-timeout` still bounds the wait for each address.
@@ -78,22 +78,22 @@ pub enum Retries {
 
 /// The age of the records that a command has read last, if they were stale. Clones share it.
 #[derive(Debug, Clone, Default)]
-pub struct Staleness(Arc<Mutex<Option<u64>>>);
+pub(crate) struct Staleness(Arc<Mutex<Option<u64>>>);
 
 impl Staleness {
-    pub fn age_ms(&self) -> Option<u64> {
+    pub(crate) fn age_ms(&self) -> Option<u64> {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Notes the age of a response, and returns that of the previous one.
-    pub fn replace(&self, age_ms: Option<u64>) -> Option<u64> {
+    pub(crate) fn replace(&self, age_ms: Option<u64>) -> Option<u64> {
         std::mem::replace(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner), age_ms)
     }
 }
 
 /// What all requests to one list of dispatchers share.
 #[derive(Debug, Clone)]
-pub struct Connections {
+pub(crate) struct Connections {
     /// The connection pool.
     pub http: reqwest::Client,
     /// The index of the URL that responded last.
@@ -102,7 +102,7 @@ pub struct Connections {
 
 /// The value of `--output`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Output {
+pub(crate) enum Output {
     /// Human-readable text and tables.
     Table,
     /// JSON, one value per line. An error is JSON on stderr.
@@ -111,17 +111,17 @@ pub enum Output {
 
 impl Globals {
     /// Settings without any address or credential.
-    pub fn offline(output: Option<Output>, command_timeout: Duration) -> Self {
+    pub(crate) fn offline(output: Option<Output>, command_timeout: Duration) -> Self {
         Self { output, command_timeout, ..Self::default() }
     }
 
     /// Whether every endpoint uses TLS.
-    pub fn store_uses_tls(&self) -> bool {
+    pub(crate) fn store_uses_tls(&self) -> bool {
         !self.endpoints.is_empty() && self.endpoints.iter().all(|endpoint| is_tls(endpoint))
     }
 
     /// Returns the endpoint for a client URL in the member list. A stale `http://` does not turn TLS off.
-    pub fn member_endpoint(&self, url: &str) -> String {
+    pub(crate) fn member_endpoint(&self, url: &str) -> String {
         let address = without_scheme(url);
         // While a cluster moves to TLS, its ports accept both protocols, so a plaintext client keeps working.
         let is_given_plain =
@@ -139,7 +139,7 @@ impl Globals {
     }
 
     /// Returns these settings with the team that a file names.
-    pub fn with_team_of_file(&self, team: Option<String>) -> Result<Self, Failure> {
+    pub(crate) fn with_team_of_file(&self, team: Option<String>) -> Result<Self, Failure> {
         match team {
             Some(team) if self.has_team_flag && self.team.as_ref() != Some(&team) => {
                 Err(Failure::usage(format!("the file names team {team}, and --team another: omit the flag")))
@@ -149,29 +149,29 @@ impl Globals {
     }
 
     /// Whether a list shows an object of this team.
-    pub fn lists(&self, team: Option<&str>) -> bool {
+    pub(crate) fn lists(&self, team: Option<&str>) -> bool {
         self.team.is_none() || self.team.as_deref() == team
     }
 
     /// Whether `--output json` is set.
-    pub fn json(&self) -> bool {
+    pub(crate) fn json(&self) -> bool {
         self.output == Some(Output::Json)
     }
 }
 
 /// Parses a file flag. An empty value stays empty.
-pub fn path(text: &str) -> Result<PathBuf, String> {
+pub(crate) fn path(text: &str) -> Result<PathBuf, String> {
     let path = PathBuf::from(text);
     if path.exists() { Ok(path) } else { config::expand_path(text::unquote(text)) }
 }
 
 /// Treats an empty file flag or variable as unset.
-pub fn given(path: Option<PathBuf>) -> Option<PathBuf> {
+pub(crate) fn given(path: Option<PathBuf>) -> Option<PathBuf> {
     path.filter(|path| !path.as_os_str().is_empty())
 }
 
 /// Removes the empty items that stray commas leave in the list of `flag`. A list of only such items is an error.
-pub fn without_empty(mut endpoints: Vec<String>, flag: &str) -> Result<Vec<String>, Failure> {
+pub(crate) fn without_empty(mut endpoints: Vec<String>, flag: &str) -> Result<Vec<String>, Failure> {
     let is_given = !endpoints.is_empty();
     endpoints.retain(|endpoint| !endpoint.is_empty());
     if is_given && endpoints.is_empty() {
@@ -182,7 +182,7 @@ pub fn without_empty(mut endpoints: Vec<String>, flag: &str) -> Result<Vec<Strin
 }
 
 /// Parses a duration flag, such as `500ms`, `1h30m` or `7d`, with the same syntax as config values.
-pub fn duration(text: &str) -> Result<Duration, String> {
+pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     let parsed = config::parse_duration(text::unquote(text));
     parsed
         .map(|value| value.min(MAX_DURATION))

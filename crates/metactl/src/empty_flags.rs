@@ -9,7 +9,7 @@ const MAY_BE_EMPTY: [&str; 8] =
     ["prefix", "allow", "hosts", "replicas", "dispatchers", "jobmasters", "rest-names", "store-names"];
 
 /// Checks the flags of the subcommands that `matches` selects.
-pub fn reject(command: &Command, matches: &ArgMatches) -> Result<(), Error> {
+pub(crate) fn reject(command: &Command, matches: &ArgMatches) -> Result<(), Error> {
     let Some((name, matches)) = matches.subcommand() else { return Ok(()) };
     let Some(command) = command.find_subcommand(name) else { return Ok(()) };
     for flag in

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// Prints a command's error.
-pub fn print(failure: &Failure, is_json: bool) {
+pub(crate) fn print(failure: &Failure, is_json: bool) {
     let line = match is_json {
         true => json!({ "error": failure.to_string(), "exitCode": failure.code }).to_string(),
         false => format!("metactl: {}", show::plain(&failure.to_string())),
@@ -26,7 +26,7 @@ pub fn print(failure: &Failure, is_json: bool) {
 }
 
 /// After an unknown outcome, appends the command that is safe to repeat: `args`, with the request's idempotency key.
-pub fn with_repeat_command(failure: Failure, args: &[OsString]) -> Failure {
+pub(crate) fn with_repeat_command(failure: Failure, args: &[OsString]) -> Failure {
     let Some(flags) = failure.repeat_flags() else { return failure };
     let mut words: Vec<String> = args.iter().map(|word| word.to_string_lossy().into_owned()).collect();
     let may_have_secret = words.iter().skip(1).any(|word| may_be_secret(word));
@@ -52,7 +52,7 @@ pub fn with_repeat_command(failure: Failure, args: &[OsString]) -> Failure {
 }
 
 /// True for a word that may be or announce a credential, which must not reach a log.
-pub fn may_be_secret(word: &str) -> bool {
+pub(crate) fn may_be_secret(word: &str) -> bool {
     let word = word.to_lowercase();
     let names_a_file =
         ["--password-file", "--token-file", "--key"].contains(&word.split('=').next().unwrap_or_default());
@@ -63,7 +63,7 @@ pub fn may_be_secret(word: &str) -> bool {
 }
 
 /// Converts an error in the command line to one line, without the usage summary.
-pub fn of_usage(error: &clap::Error) -> Failure {
+pub(crate) fn of_usage(error: &clap::Error) -> Failure {
     if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
         return Failure::usage("a subcommand or an argument is required: see --help");
     }
@@ -75,7 +75,7 @@ pub fn of_usage(error: &clap::Error) -> Failure {
 }
 
 /// Whether a command line that cannot be parsed asks for JSON. clap stops at the first error, which may precede the flag.
-pub fn asks_for_json(args: &[OsString], variable: Option<OsString>) -> bool {
+pub(crate) fn asks_for_json(args: &[OsString], variable: Option<OsString>) -> bool {
     let mut format = variable.map(|value| value.to_string_lossy().into_owned());
     let mut words = args.iter().skip(1).map(|word| word.to_string_lossy()).take_while(|word| word != "--");
     while let Some(word) = words.next() {

@@ -9,39 +9,39 @@ use rest_model::ErrorCode;
 use tonic::Code;
 
 /// The command succeeded.
-pub const OK: u8 = 0;
+pub(crate) const OK: u8 = 0;
 /// The server rejected the request, or the command failed for a reason that has no other code.
-pub const FAILED: u8 = 1;
+pub(crate) const FAILED: u8 = 1;
 /// The command line or an input file is invalid.
-pub const USAGE: u8 = 2;
+pub(crate) const USAGE: u8 = 2;
 /// No server responded in time. The message says whether the outcome is unknown.
-pub const UNAVAILABLE: u8 = 3;
+pub(crate) const UNAVAILABLE: u8 = 3;
 /// The object already exists, or its state does not allow the operation.
-pub const CONFLICT: u8 = 4;
+pub(crate) const CONFLICT: u8 = 4;
 /// The object does not exist.
-pub const NOT_FOUND: u8 = 5;
+pub(crate) const NOT_FOUND: u8 = 5;
 /// `cluster status --check`: the cluster serves requests, but needs attention.
-pub const DEGRADED: u8 = 6;
+pub(crate) const DEGRADED: u8 = 6;
 /// `apply --exit-code`: the files differ from the cluster.
-pub const DIFFERS: u8 = 7;
+pub(crate) const DIFFERS: u8 = 7;
 /// `run submit --wait`: the job failed.
-pub const JOB_FAILED: u8 = 10;
+pub(crate) const JOB_FAILED: u8 = 10;
 /// `run submit --wait`: the job was cancelled.
-pub const JOB_CANCELLED: u8 = 11;
+pub(crate) const JOB_CANCELLED: u8 = 11;
 
 /// SIGINT (Ctrl-C) ended the command. A shell reports the same code.
-pub const INTERRUPTED: u8 = 128 + 2;
+pub(crate) const INTERRUPTED: u8 = 128 + 2;
 /// SIGTERM ended the command. A shell reports the same code.
-pub const TERMINATED: u8 = 128 + 15;
+pub(crate) const TERMINATED: u8 = 128 + 15;
 /// The reader closed stdout. A shell reports the same code for SIGPIPE.
-pub const PIPE_CLOSED: u8 = 128 + 13;
+pub(crate) const PIPE_CLOSED: u8 = 128 + 13;
 
 /// A command's exit code, or a failure to print.
-pub type CommandResult = Result<u8, Failure>;
+pub(crate) type CommandResult = Result<u8, Failure>;
 
 /// A command's error: a one-line message and the exit code.
 #[derive(Debug)]
-pub struct Failure {
+pub(crate) struct Failure {
     /// The exit code.
     pub code: u8,
     text: String,
@@ -82,7 +82,7 @@ impl std::error::Error for Failure {}
 
 impl Failure {
     /// Creates a failure with the given exit code.
-    pub fn new(code: u8, text: impl Into<String>) -> Self {
+    pub(crate) fn new(code: u8, text: impl Into<String>) -> Self {
         Self {
             code,
             text: text.into(),
@@ -94,32 +94,32 @@ impl Failure {
     }
 
     /// Creates a failure that exits with [`FAILED`].
-    pub fn failed(text: impl Into<String>) -> Self {
+    pub(crate) fn failed(text: impl Into<String>) -> Self {
         Self::new(FAILED, text)
     }
 
     /// Reports an invalid command line or input file.
-    pub fn usage(text: impl Into<String>) -> Self {
+    pub(crate) fn usage(text: impl Into<String>) -> Self {
         Self::new(USAGE, text)
     }
 
     /// Reports an object that does not exist.
-    pub fn not_found(text: impl Into<String>) -> Self {
+    pub(crate) fn not_found(text: impl Into<String>) -> Self {
         Self::new(NOT_FOUND, text)
     }
 
     /// Reports that no server responded.
-    pub fn unavailable(text: impl Into<String>) -> Self {
+    pub(crate) fn unavailable(text: impl Into<String>) -> Self {
         Self::new(UNAVAILABLE, text)
     }
 
     /// Reports a request that was sent but got no response, so its outcome is unknown.
-    pub fn unknown(text: impl Into<String>) -> Self {
+    pub(crate) fn unknown(text: impl Into<String>) -> Self {
         Self::unavailable(text).with_unknown_outcome()
     }
 
     /// Adds that an attempt of the request may have been applied.
-    pub fn with_unknown_outcome(mut self) -> Self {
+    pub(crate) fn with_unknown_outcome(mut self) -> Self {
         // The dispatcher's advice holds only for its own attempt.
         for advice in [", and try again", "; try again later", "; try again"] {
             self.text = self.text.replace(advice, "");
@@ -128,12 +128,12 @@ impl Failure {
     }
 
     /// Marks an unknown outcome after which the same command does no harm.
-    pub fn safe_to_repeat(self) -> Self {
+    pub(crate) fn safe_to_repeat(self) -> Self {
         Self { repeat_flags: Some(Vec::new()), ..self }
     }
 
     /// If the command is safe to repeat, adds a flag without which it would not be.
-    pub fn repeated_with(mut self, flag: &'static str, value: &str) -> Self {
+    pub(crate) fn repeated_with(mut self, flag: &'static str, value: &str) -> Self {
         if let Some(flags) = &mut self.repeat_flags {
             flags.push((flag, value.to_owned()));
         }
@@ -141,7 +141,7 @@ impl Failure {
     }
 
     /// Returns the flags with which the command is safe to repeat, if its outcome is unknown.
-    pub fn repeat_flags(&self) -> Option<&[(&'static str, String)]> {
+    pub(crate) fn repeat_flags(&self) -> Option<&[(&'static str, String)]> {
         self.repeat_flags.as_deref()
     }
 
@@ -153,29 +153,29 @@ impl Failure {
     }
 
     /// Reports a problem with a local file.
-    pub fn of_file(path: &Path, cause: impl fmt::Display) -> Self {
+    pub(crate) fn of_file(path: &Path, cause: impl fmt::Display) -> Self {
         Self::failed(format!("{}: {cause}", path.display())).of_kind(Kind::File)
     }
 
     /// Reports a TLS failure. Unlike an unavailable server, it does not go away with a retry.
-    pub fn tls(text: impl Into<String>) -> Self {
+    pub(crate) fn tls(text: impl Into<String>) -> Self {
         Self::failed(text).of_kind(Kind::Tls)
     }
 
     /// Reports that the dispatcher does not have the route.
-    pub fn unsupported(text: impl Into<String>) -> Self {
+    pub(crate) fn unsupported(text: impl Into<String>) -> Self {
         Self::failed(text).of_kind(Kind::Unsupported)
     }
 
     /// Combines the failures of all servers into one, whose message starts with `prefix`.
-    pub fn of_all(prefix: &str, failures: &[Self]) -> Self {
+    pub(crate) fn of_all(prefix: &str, failures: &[Self]) -> Self {
         let text = format!("{prefix}{}", failures.iter().map(|it| &*it.text).collect::<Vec<_>>().join("; "));
         let is_tls = !failures.is_empty() && failures.iter().all(|it| it.kind == Kind::Tls);
         if is_tls { Self::tls(text) } else { Self::unavailable(text) }
     }
 
     /// Marks the failure of a read at a revision that is compacted.
-    pub fn compacted(self) -> Self {
+    pub(crate) fn compacted(self) -> Self {
         self.of_kind(Kind::Compacted)
     }
 
@@ -184,72 +184,72 @@ impl Failure {
     }
 
     /// Whether another server may succeed.
-    pub fn is_server_specific(&self) -> bool {
+    pub(crate) fn is_server_specific(&self) -> bool {
         self.code == UNAVAILABLE || matches!(self.kind, Kind::Tls | Kind::Unsupported)
     }
 
     /// Whether a dispatcher may have applied the request.
-    pub fn is_unknown(&self) -> bool {
+    pub(crate) fn is_unknown(&self) -> bool {
         self.is_unknown
     }
 
     /// Sets the error code of the response.
-    pub fn with_error_code(self, error_code: Option<String>) -> Self {
+    pub(crate) fn with_error_code(self, error_code: Option<String>) -> Self {
         Self { error_code, ..self }
     }
 
     /// Whether the response had this error code.
-    pub fn has_code(&self, code: &str) -> bool {
+    pub(crate) fn has_code(&self, code: &str) -> bool {
         self.error_code.as_deref() == Some(code)
     }
 
     /// Whether a dispatcher forwarded the request to a node that did not respond.
-    pub fn is_node_lost(&self) -> bool {
+    pub(crate) fn is_node_lost(&self) -> bool {
         self.has_code(ErrorCode::CoordinatorLost.code())
     }
 
     /// Whether the connection to a replica broke for an unknown reason.
-    pub fn is_disconnect(&self) -> bool {
+    pub(crate) fn is_disconnect(&self) -> bool {
         self.kind == Kind::Disconnected
     }
 
     /// Whether the TLS settings of this client and the server are incompatible.
-    pub fn is_tls(&self) -> bool {
+    pub(crate) fn is_tls(&self) -> bool {
         self.kind == Kind::Tls
     }
 
     /// Whether a read failed because its revision has been compacted.
-    pub fn is_compacted(&self) -> bool {
+    pub(crate) fn is_compacted(&self) -> bool {
         self.kind == Kind::Compacted
     }
 
     /// Whether a local file caused it.
-    pub fn is_about_file(&self) -> bool {
+    pub(crate) fn is_about_file(&self) -> bool {
         self.kind == Kind::File
     }
 
     /// Whether another CA or credential may help.
-    pub fn is_about_access(&self) -> bool {
+    pub(crate) fn is_about_access(&self) -> bool {
         matches!(self.kind, Kind::Tls | Kind::Denied)
     }
 
     /// Whether a server has failed to execute a valid request.
-    pub fn is_server_error(&self) -> bool {
+    pub(crate) fn is_server_error(&self) -> bool {
         self.code == FAILED && self.kind == Kind::Other
     }
 
     /// Puts `context` before the message.
-    pub fn with_context(self, context: &str) -> Self {
+    pub(crate) fn with_context(self, context: &str) -> Self {
         Self { text: format!("{context}: {}", self.text), ..self }
     }
 
     /// Appends `note` to the message.
-    pub fn with_note(self, note: &str) -> Self {
+    pub(crate) fn with_note(self, note: &str) -> Self {
         Self { text: format!("{}; {note}", self.text), ..self }
     }
 
     /// If the outcome is unknown, appends the command that shows it.
-    pub fn with_check_command(mut self, command: &str) -> Self {
+    pub(crate) fn with_check_command(mut self, command: &str) -> Self {
         if self.is_unknown {
             self.text += &format!(": check with metactl {command}");
         }
@@ -257,7 +257,7 @@ impl Failure {
     }
 
     /// Converts a replica's gRPC error. `check_command` shows whether a write was applied; it is empty for a read.
-    pub fn of_status(endpoint: &str, status: &tonic::Status, check_command: &str) -> Self {
+    pub(crate) fn of_status(endpoint: &str, status: &tonic::Status, check_command: &str) -> Self {
         let failure = match classify(status) {
             _ if requires_tls(status) => Self::unavailable(format!("{endpoint} requires TLS")),
             ErrorClass::Rejected { code, message } => return Self::rejected(endpoint, code, message),
@@ -306,7 +306,7 @@ impl Failure {
     }
 
     /// Converts the failure of a planned transaction. `check_command` shows whether it was applied.
-    pub fn of_plan(failure: records::Failure, check_command: &str) -> Self {
+    pub(crate) fn of_plan(failure: records::Failure, check_command: &str) -> Self {
         match failure {
             records::Failure::Refused(rejection) => rejection.into(),
             records::Failure::Store(KvError::Rejected { code, message }) => {
@@ -329,7 +329,7 @@ impl Failure {
     }
 
     /// Converts a dispatcher's HTTP error status.
-    pub fn of_http(status: u16, text: impl Into<String>) -> Self {
+    pub(crate) fn of_http(status: u16, text: impl Into<String>) -> Self {
         let code = match status {
             400 | 413 => USAGE,
             404 => NOT_FOUND,

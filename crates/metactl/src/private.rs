@@ -8,7 +8,7 @@ use std::path::Path;
 use tempfile::TempDir;
 
 /// Creates an empty file. It unlinks an existing one, which another account may have open, or may have made a link.
-pub fn create_file(path: &Path) -> io::Result<File> {
+pub(crate) fn create_file(path: &Path) -> io::Result<File> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
@@ -17,6 +17,6 @@ pub fn create_file(path: &Path) -> io::Result<File> {
 }
 
 /// Creates a temporary directory. Those of `tempfile::tempdir` are open to every account.
-pub fn temp_dir() -> io::Result<TempDir> {
+pub(crate) fn temp_dir() -> io::Result<TempDir> {
     tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir()
 }

@@ -16,11 +16,11 @@ use crate::exit::{INTERRUPTED, TERMINATED};
 static LISTENERS: AtomicUsize = AtomicUsize::new(0);
 
 /// Receives the signals that would otherwise end the process, for as long as it exists.
-pub struct Signals(Streams);
+pub(crate) struct Signals(Streams);
 
 impl Signals {
     /// Starts receiving.
-    pub fn listen() -> io::Result<Self> {
+    pub(crate) fn listen() -> io::Result<Self> {
         static FALLBACK: Once = Once::new();
         let (own, mut fallback) = (Streams::open()?, Streams::open()?);
         // tokio never removes its handlers, so the default action has to be provided for the rest of the command.
@@ -39,7 +39,7 @@ impl Signals {
     }
 
     /// Waits for a signal, and returns the exit code that a shell would report for it.
-    pub async fn next(&mut self) -> u8 {
+    pub(crate) async fn next(&mut self) -> u8 {
         self.0.next().await
     }
 }

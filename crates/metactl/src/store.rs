@@ -36,7 +36,7 @@ fn works(status: &pb::StatusResponse) -> bool {
 
 /// A connection to one replica.
 #[derive(Debug, Clone)]
-pub struct Store {
+pub(crate) struct Store {
     /// The replica's address, as messages name it.
     pub endpoint: String,
     line: BackingOff,
@@ -45,7 +45,7 @@ pub struct Store {
 impl Store {
     /// Connects to the first endpoint that works, or else to the first that responds. A replica also accepts connections
     /// while it starts, is cut off from its peers, or waits for its disk.
-    pub async fn connect(globals: &Globals) -> Result<Self, Failure> {
+    pub(crate) async fn connect(globals: &Globals) -> Result<Self, Failure> {
         dns::prefetch(&globals.endpoints).await;
         let (mut failures, mut unhealthy) = (Vec::new(), None);
         for endpoint in &globals.endpoints {
@@ -75,7 +75,7 @@ impl Store {
     }
 
     /// Connects to one endpoint, over TLS if its scheme is `https` or `unixs`, and logs in if there is a user.
-    pub async fn connect_to(endpoint: &str, globals: &Globals) -> Result<Self, Failure> {
+    pub(crate) async fn connect_to(endpoint: &str, globals: &Globals) -> Result<Self, Failure> {
         let address = endpoint.trim_start_matches("http://").trim_end_matches('/');
         let channel = open(address, globals).await?;
         let (token, timeout) = (Token::default(), globals.command_timeout);
@@ -90,44 +90,44 @@ impl Store {
     }
 
     /// Returns a client of the KV service, with raised message size limits.
-    pub fn kv(&self) -> KvClient<BackingOff> {
+    pub(crate) fn kv(&self) -> KvClient<BackingOff> {
         KvClient::new(self.line.clone())
             .max_decoding_message_size(MAX_RESPONSE_BYTES)
             .max_encoding_message_size(MAX_GRPC_MESSAGE_BYTES)
     }
 
     /// Returns a client of the Lease service.
-    pub fn lease(&self) -> LeaseClient<BackingOff> {
+    pub(crate) fn lease(&self) -> LeaseClient<BackingOff> {
         LeaseClient::new(self.line.clone())
     }
 
     /// Returns a client of the Watch service, with a raised response size limit.
-    pub fn watch(&self) -> WatchClient<Line> {
+    pub(crate) fn watch(&self) -> WatchClient<Line> {
         WatchClient::new(self.line.line.clone()).max_decoding_message_size(MAX_RESPONSE_BYTES)
     }
 
     /// Returns a client of the Auth service.
-    pub fn auth(&self) -> AuthClient<BackingOff> {
+    pub(crate) fn auth(&self) -> AuthClient<BackingOff> {
         AuthClient::new(self.line.clone())
     }
 
     /// Returns a client of the Cluster service, which manages the members.
-    pub fn cluster(&self) -> ClusterClient<BackingOff> {
+    pub(crate) fn cluster(&self) -> ClusterClient<BackingOff> {
         ClusterClient::new(self.line.clone())
     }
 
     /// Returns a Maintenance client for snapshots. The stream has no deadline, so the caller must detect a stall.
-    pub fn snapshots(&self) -> MaintenanceClient<BackingOff> {
+    pub(crate) fn snapshots(&self) -> MaintenanceClient<BackingOff> {
         self.maintenance().max_decoding_message_size(MAX_RESPONSE_BYTES)
     }
 
     /// Returns a client of the Maintenance service: status, alarms, hashes and leadership transfer.
-    pub fn maintenance(&self) -> MaintenanceClient<BackingOff> {
+    pub(crate) fn maintenance(&self) -> MaintenanceClient<BackingOff> {
         MaintenanceClient::new(self.line.clone())
     }
 
     /// Awaits a call to this replica and returns its message. An error is converted by [`Self::failure`].
-    pub async fn call<T>(
+    pub(crate) async fn call<T>(
         &self,
         check_command: &str,
         call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
@@ -136,12 +136,12 @@ impl Store {
     }
 
     /// Converts an error of this replica with [`Failure::of_status`].
-    pub fn failure(&self, status: &tonic::Status, check_command: &str) -> Failure {
+    pub(crate) fn failure(&self, status: &tonic::Status, check_command: &str) -> Failure {
         Failure::of_status(&self.endpoint, status, check_command)
     }
 
     /// Converts the error of a read, and checks with [`diagnose`] whether TLS caused it.
-    pub async fn diagnosed(&self, globals: &Globals, status: &tonic::Status) -> Failure {
+    pub(crate) async fn diagnosed(&self, globals: &Globals, status: &tonic::Status) -> Failure {
         diagnose(globals, &[&self.endpoint], self.failure(status, "")).await
     }
 }
@@ -175,7 +175,7 @@ async fn open(address: &str, globals: &Globals) -> Result<Channel, Failure> {
 }
 
 /// Replaces the failure of a broken connection with its cause, if TLS fails with each of `endpoints`.
-pub async fn diagnose(globals: &Globals, endpoints: &[impl AsRef<str>], failure: Failure) -> Failure {
+pub(crate) async fn diagnose(globals: &Globals, endpoints: &[impl AsRef<str>], failure: Failure) -> Failure {
     match failure.is_disconnect() {
         true => diagnose_all(globals, endpoints).await.unwrap_or(failure),
         false => failure,
@@ -183,7 +183,7 @@ pub async fn diagnose(globals: &Globals, endpoints: &[impl AsRef<str>], failure:
 }
 
 /// Returns the causes if TLS fails with each of `endpoints`.
-pub async fn diagnose_all(globals: &Globals, endpoints: &[impl AsRef<str>]) -> Option<Failure> {
+pub(crate) async fn diagnose_all(globals: &Globals, endpoints: &[impl AsRef<str>]) -> Option<Failure> {
     let probes = join_all(endpoints.iter().map(|endpoint| globals.tls.probe(endpoint.as_ref())));
     let causes = timeout(TLS_CONNECT_TIMEOUT.min(globals.command_timeout), probes).await.ok()?;
     let causes: Vec<_> = causes.into_iter().collect::<Option<_>>()?;
@@ -191,7 +191,7 @@ pub async fn diagnose_all(globals: &Globals, endpoints: &[impl AsRef<str>]) -> O
 }
 
 /// Returns the root cause, which is the most specific: "Connection refused (os error 111)".
-pub fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
+pub(crate) fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
     let mut at = error;
     while let Some(next) = at.source() {
         at = next;

@@ -21,12 +21,12 @@ use tonic::{
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
 /// Whether a replica has rejected a call for lack of capacity.
-pub fn is_overload(status: &Status) -> bool {
+pub(crate) fn is_overload(status: &Status) -> bool {
     status.code() == Code::ResourceExhausted && status.message() == TOO_MANY_REQUESTS
 }
 
 /// Makes attempts until one is not rejected, or the next would start after `timeout`.
-pub async fn until_admitted<T, F: Future<Output = T>>(
+pub(crate) async fn until_admitted<T, F: Future<Output = T>>(
     timeout: Duration,
     is_rejected: impl Fn(&T) -> bool,
     mut attempt: impl FnMut() -> F,
@@ -43,7 +43,7 @@ pub async fn until_admitted<T, F: Future<Output = T>>(
 
 /// A channel that repeats a rejected call for up to `timeout`.
 #[derive(Debug, Clone)]
-pub struct BackingOff {
+pub(crate) struct BackingOff {
     pub line: Line,
     pub timeout: Duration,
 }

@@ -26,7 +26,7 @@ const PEM_END: &str = "-----END CERTIFICATE-----";
 const PEM_LINE_LENGTH: usize = 64;
 
 /// Where the CAs come from.
-pub enum Ca {
+pub(crate) enum Ca {
     File(PathBuf),
     /// PEM text in a context.
     Embedded(String),
@@ -34,7 +34,7 @@ pub enum Ca {
 
 /// The CAs that servers are verified with, and the client certificate.
 #[derive(Debug, Clone, Default)]
-pub struct Credentials {
+pub(crate) struct Credentials {
     /// `None` if no file is given.
     tls: Option<Tls>,
     /// The in-memory file with embedded CAs. `tls` keeps reading it, so it has to stay open.
@@ -45,7 +45,7 @@ pub struct Credentials {
 
 impl Credentials {
     /// Loads a CA bundle, revocation lists, and a certificate with its key.
-    pub fn load(
+    pub(crate) fn load(
         ca: Option<Ca>,
         crl: Option<PathBuf>,
         pair: Option<(PathBuf, PathBuf)>,
@@ -75,12 +75,12 @@ impl Credentials {
     }
 
     /// Whether a CA, a CRL or a certificate is given.
-    pub fn is_configured(&self) -> bool {
+    pub(crate) fn is_configured(&self) -> bool {
         self.tls.is_some()
     }
 
     /// Returns the given CAs as PEM, without any key that their file also holds. `None` selects the system's CAs.
-    pub fn ca_pem(&self) -> Result<Option<String>, Failure> {
+    pub(crate) fn ca_pem(&self) -> Result<Option<String>, Failure> {
         let Some(ca) = self.tls.as_ref().map(|tls| &tls.options().ca).filter(|ca| ca.is_set()) else {
             return Ok(None);
         };
@@ -108,17 +108,17 @@ impl Credentials {
     }
 
     /// The holder of the client certificate.
-    pub fn identity(&self) -> Option<Identity> {
+    pub(crate) fn identity(&self) -> Option<Identity> {
         self.tls.as_ref()?.identity()
     }
 
     /// The file of the client certificate.
-    pub fn certificate_file(&self) -> Option<&std::path::Path> {
+    pub(crate) fn certificate_file(&self) -> Option<&std::path::Path> {
         self.tls.as_ref().map(|tls| &tls.options().cert).filter(|cert| cert.is_set()).map(|cert| &*cert.path)
     }
 
     /// The connector for replicas and dispatchers.
-    pub fn connector(&self) -> Connector {
+    pub(crate) fn connector(&self) -> Connector {
         // A node can write an address into its own record, and must not receive a user's secrets that way.
         self.tls.as_ref().map_or_else(Connector::system, Tls::connector).with_rule(|server| match server.role {
             Some(role @ (Role::Node | Role::Submitter | Role::Viewer | Role::Flink)) => Err(format!(
@@ -131,7 +131,7 @@ impl Credentials {
     }
 
     /// Returns the failure for a TLS error among the causes of `error`, if there is one.
-    pub fn failure(&self, address: &str, error: &(dyn Error + 'static)) -> Option<Failure> {
+    pub(crate) fn failure(&self, address: &str, error: &(dyn Error + 'static)) -> Option<Failure> {
         let (reason, from) = (tls_kit::explain(error)?, self.flag_prefix);
         let flags = match Remedy::of(error) {
             Some(Remedy::CaFile) => format!(" (--{from}cacert, or ca-file in a context)"),
@@ -143,7 +143,7 @@ impl Credentials {
 
     /// Connects to a store endpoint again to see whether TLS caused a failed call. gRPC reports neither that a TLS
     /// port received plain text nor that the server rejected the certificate after a TLS 1.3 handshake.
-    pub async fn probe(&self, endpoint: &str) -> Option<Failure> {
+    pub(crate) async fn probe(&self, endpoint: &str) -> Option<Failure> {
         // A socket's name may look like HOST:PORT.
         if SocketUrl::of(endpoint).is_some() {
             return None;
@@ -199,7 +199,7 @@ async fn accepts_plain_text(address: &str) -> bool {
 
 /// Seeds the random generator of TLS. Call it before the timeout of a connection starts: the first use gathers CPU jitter,
 /// which can take seconds on a busy host, and the server would be reported as unreachable.
-pub fn seed_random(connector: &Connector) {
+pub(crate) fn seed_random(connector: &Connector) {
     // The handshake reports a failure.
     let _ = connector.config(&[]).crypto_provider().secure_random.fill(&mut [0]);
 }

@@ -6,7 +6,7 @@ use meta_types::{
 };
 
 /// Parses a transaction. An error includes the line number.
-pub fn parse(text: &str) -> Result<Txn, String> {
+pub(crate) fn parse(text: &str) -> Result<Txn, String> {
     let mut txn = Txn::default();
     let mut part = 0;
     for (number, line) in text.lines().enumerate() {
@@ -109,7 +109,7 @@ fn put(key: &str, value: &str, flags: &[String]) -> Result<Op, String> {
 }
 
 /// Parses a hexadecimal lease id, as etcdctl prints it.
-pub fn lease_id(text: &str) -> Result<i64, String> {
+pub(crate) fn lease_id(text: &str) -> Result<i64, String> {
     let digits = text.trim().trim_start_matches("0x");
     u64::from_str_radix(digits, 16)
         .ok()

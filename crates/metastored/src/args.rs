@@ -18,7 +18,7 @@ Config precedence, highest first: --set, METASTORED_* environment variables, the
 /// Metastore server: a Raft-replicated store with etcd's API, and the dispatchers and nodes that run jobs on it
 #[derive(Debug, Parser)]
 #[command(name = "metastored", version = env!("METASTORE_VERSION"), after_help = EXAMPLES, disable_help_subcommand = true)]
-pub struct Cli {
+pub(crate) struct Cli {
     /// The role or command to run.
     #[command(subcommand)]
     pub role: Role,
@@ -26,7 +26,7 @@ pub struct Cli {
 
 /// The subcommands: the server roles and the offline tools.
 #[derive(Debug, Subcommand)]
-pub enum Role {
+pub(crate) enum Role {
     /// Run a replica: a member of the Raft-replicated store, which serves etcd's API
     Replica(BootArgs),
     /// Run a dispatcher, which serves the REST API, admits runs and places jobs
@@ -69,7 +69,7 @@ pub enum Role {
 
 /// A role that holds a lease in a store outside its process, with the flags that it was started with.
 #[derive(Debug, Subcommand)]
-pub enum Leased {
+pub(crate) enum Leased {
     /// Release the lease of the dead dispatcher that had this config
     Dispatcher(BootArgs),
     /// Confirm that the jobs of the dead node that had this config are dead, and release its lease
@@ -78,7 +78,7 @@ pub enum Leased {
 
 /// Which ports standalone listens on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Ports {
+pub(crate) enum Ports {
     /// The configured ports; by default 2379, 2380, 8081 and 8092
     Default,
     /// Free ports that the operating system chooses
@@ -87,7 +87,7 @@ pub enum Ports {
 
 /// A role that has a config file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum ConfRole {
+pub(crate) enum ConfRole {
     /// conf/replica.toml
     Replica,
     /// conf/dispatcher.toml

@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// Returns the contents of a role's config file.
-pub fn text(role: ConfRole) -> String {
+pub(crate) fn text(role: ConfRole) -> String {
     render(&match role {
         ConfRole::Replica => replica(),
         ConfRole::Dispatcher => dispatcher(),

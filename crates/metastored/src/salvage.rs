@@ -17,7 +17,7 @@ data directory aside, and run metastored restore on the snapshot.";
 /// Save what is readable in a damaged data directory as a snapshot, and list what is dropped
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLE)]
-pub struct SalvageArgs {
+pub(crate) struct SalvageArgs {
     /// Data directory of a stopped replica
     data_dir: PathBuf,
     /// Snapshot file to create [default: only list what would be dropped]
@@ -29,7 +29,7 @@ pub struct SalvageArgs {
 }
 
 /// Prints the losses, saves the snapshot, and prints a summary and the next steps.
-pub fn run(args: &SalvageArgs) -> anyhow::Result<()> {
+pub(crate) fn run(args: &SalvageArgs) -> anyhow::Result<()> {
     if let Some(file) = &args.output {
         ensure!(!file.exists(), "{} exists: pass another --output, or delete it", file.display());
     }

@@ -10,7 +10,7 @@ use crate::refusal::Rejection;
 /// The maximum length of a package or node name, in bytes.
 pub const MAX_NAME: usize = 128;
 /// The maximum length of a package version, in bytes.
-pub const MAX_VERSION: usize = 64;
+pub(crate) const MAX_VERSION: usize = 64;
 /// The maximum length of a trigger id, in bytes.
 pub const MAX_TRIGGER: usize = 64;
 /// The version that means "the newest release" in a request, and never names a package.

@@ -51,20 +51,20 @@ pub(crate) struct Scan {
 }
 
 impl Scan {
-    pub fn records(range: KeyRange) -> Self {
+    pub(crate) fn records(range: KeyRange) -> Self {
         Self { rest: Some(range), keys_only: false }
     }
 
-    pub fn keys(range: KeyRange) -> Self {
+    pub(crate) fn keys(range: KeyRange) -> Self {
         Self { rest: Some(range), keys_only: true }
     }
 
-    pub fn is_done(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         self.rest.is_none()
     }
 
     /// Returns the next `limit` keys. It returns fewer only at the end of the range.
-    pub async fn next<R: Reader>(
+    pub(crate) async fn next<R: Reader>(
         &mut self,
         reader: &R,
         limit: usize,

@@ -14,18 +14,21 @@ pub(crate) struct KeyScan {
 
 impl KeyScan {
     /// Selects the keys that were written after `revision`. 0 selects all.
-    pub fn written_after(prefix: &str, revision: Revision) -> Self {
+    pub(crate) fn written_after(prefix: &str, revision: Revision) -> Self {
         let min_mod_revision = if revision > 0 { revision + 1 } else { 0 };
         Self { rest: Some(KeyRange::prefix(prefix.to_owned())), min_mod_revision }
     }
 
     /// Returns the next page, or `None` after the last.
-    pub async fn next(&mut self, kv: &dyn Kv) -> Result<Option<Vec<String>>, KvError> {
+    pub(crate) async fn next(&mut self, kv: &dyn Kv) -> Result<Option<Vec<String>>, KvError> {
         Ok(self.next_with_leases(kv).await?.map(|page| page.into_iter().map(|(key, _)| key).collect()))
     }
 
     /// Like [`Self::next`], with the lease of each key.
-    pub async fn next_with_leases(&mut self, kv: &dyn Kv) -> Result<Option<Vec<(String, LeaseId)>>, KvError> {
+    pub(crate) async fn next_with_leases(
+        &mut self,
+        kv: &dyn Kv,
+    ) -> Result<Option<Vec<(String, LeaseId)>>, KvError> {
         let Some(range) = self.rest.take() else { return Ok(None) };
         let end = range.end.clone();
         let request = RangeRequest {

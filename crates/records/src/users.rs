@@ -47,7 +47,7 @@ pub fn scope(name: &str) -> Scope {
 
 impl LoginUser {
     /// Returns the kind of a credential that keeps a person from using the name.
-    pub fn reserved_by(&self) -> Option<&str> {
+    pub(crate) fn reserved_by(&self) -> Option<&str> {
         if self.linked { None } else { self.credentials.first().map(String::as_str) }
     }
 }

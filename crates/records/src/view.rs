@@ -197,7 +197,7 @@ impl Scope {
     }
 
     /// Adds [`Self::package`] without the nodes.
-    pub fn and_package_records(self, unit: &UnitId) -> Self {
+    pub(crate) fn and_package_records(self, unit: &UnitId) -> Self {
         self.and_versions(&unit.name).and_copies(unit).and_references(unit).and_key(&NameKey::of(&unit.name))
     }
 

@@ -47,8 +47,8 @@ pub use sso::{
 };
 pub use state::StateReport;
 pub use store::{
-    ClockOffset, StoreAlarm, StoreClocks, StoreEntry, StoreMember, StoreMembers, StorePage, StorePages,
-    StoreRange, StoreRanges,
+    ClockOffset, StoreAlarm, StoreClocks, StoreMember, StoreMembers, StorePage, StorePages, StoreRange,
+    StoreRanges,
 };
 pub use targets::ScrapeTarget;
 pub use teams::{TEAM_HEADER, TeamList, TeamRow, Transferred};

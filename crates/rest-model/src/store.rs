@@ -52,12 +52,14 @@ pub struct ClockOffset {
 }
 
 impl StoreClocks {
+    /// Describes the agreement of the hosts' clocks at the time `now`.
     pub fn new(Agreement { is_split, wrong, unlisted, members }: Agreement, now: u64) -> Self {
         let row =
             |WrongClock { voter: Voter { role, name }, offset_ms }| ClockOffset { role, name, offset_ms };
         Self { now, is_split, wrong: wrong.into_iter().map(row).collect(), unlisted, members }
     }
 
+    /// Reverses [`Self::new`].
     pub fn into_agreement(self) -> Agreement {
         let clock =
             |ClockOffset { role, name, offset_ms }| WrongClock { voter: Voter { role, name }, offset_ms };
@@ -185,7 +187,7 @@ pub struct StorePage {
 /// A key with its stored bytes.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-pub struct StoreEntry {
+pub(crate) struct StoreEntry {
     /// The key, in Base64.
     key: String,
     /// The value, in Base64.

@@ -22,7 +22,7 @@ const WRONG_REGION_CODES: [&str; 2] = ["AuthorizationHeaderMalformed", "IllegalL
 
 /// What all requests of one client know about its bucket.
 #[derive(Debug)]
-pub struct Bucket {
+pub(crate) struct Bucket {
     name: String,
     /// The region for which object_store addresses and signs each request.
     configured_region: String,
@@ -32,7 +32,7 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    pub fn new(name: &str, region: String) -> Self {
+    pub(crate) fn new(name: &str, region: String) -> Self {
         Self {
             name: name.to_owned(),
             configured_region: region.clone(),
@@ -41,20 +41,24 @@ impl Bucket {
         }
     }
 
-    pub fn sign_with(&self, credentials: &AwsCredentialProvider) {
+    pub(crate) fn sign_with(&self, credentials: &AwsCredentialProvider) {
         self.credentials.get_or_init(|| Arc::downgrade(credentials));
     }
 
-    pub fn region(&self) -> String {
+    pub(crate) fn region(&self) -> String {
         self.region.lock().clone()
     }
 
-    pub fn set_region(&self, region: &str) {
+    pub(crate) fn set_region(&self, region: &str) {
         *self.region.lock() = region.to_owned();
     }
 
     /// Returns a copy of object_store's request that is addressed and signed for `region`.
-    pub async fn request_for(&self, request: &HttpRequest, region: &str) -> Result<HttpRequest, HttpError> {
+    pub(crate) async fn request_for(
+        &self,
+        request: &HttpRequest,
+        region: &str,
+    ) -> Result<HttpRequest, HttpError> {
         let mut request = request.clone();
         if region == self.configured_region {
             return Ok(request);
@@ -73,7 +77,7 @@ impl Bucket {
     }
 
     /// Returns an unsigned HEAD of the bucket, at the server of an object's `uri`.
-    pub fn head(&self, uri: &Uri) -> Result<HttpRequest, http::Error> {
+    pub(crate) fn head(&self, uri: &Uri) -> Result<HttpRequest, http::Error> {
         let is_in_host = uri.host().is_some_and(|host| host.starts_with(&format!("{}.", self.name)));
         let path = match uri.path().split_once(&format!("/{}/", self.name)) {
             Some((prefix, _)) if !is_in_host => format!("{prefix}/{}", self.name),
@@ -86,13 +90,13 @@ impl Bucket {
 }
 
 /// False for the requests that fetch credentials, and for those to a directory bucket, whose name has its zone.
-pub fn is_signed_for_s3(request: &HttpRequest) -> bool {
+pub(crate) fn is_signed_for_s3(request: &HttpRequest) -> bool {
     let signature = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
     signature.is_some_and(|signature| signature.contains("/s3/aws4_request"))
 }
 
 /// Returns the region that a response names. It becomes part of a host name, so it must be one label.
-pub fn named_by(response: &Response<impl AsRef<[u8]>>) -> Option<String> {
+pub(crate) fn named_by(response: &Response<impl AsRef<[u8]>>) -> Option<String> {
     let header = response.headers().get(REGION_HEADER).and_then(|value| value.to_str().ok());
     let region = header.or_else(|| element(str::from_utf8(response.body().as_ref()).ok()?, "Region"))?;
     let is_label = (1..64).contains(&region.len())
@@ -101,7 +105,7 @@ pub fn named_by(response: &Response<impl AsRef<[u8]>>) -> Option<String> {
 }
 
 /// True if the server may have rejected a request because of its region.
-pub fn may_be_wrong(method: &Method, response: &Response<impl AsRef<[u8]>>) -> bool {
+pub(crate) fn may_be_wrong(method: &Method, response: &Response<impl AsRef<[u8]>>) -> bool {
     let code = str::from_utf8(response.body().as_ref()).ok().and_then(|body| element(body, "Code"));
     match response.status().as_u16() {
         301 | 307 => true,
@@ -114,7 +118,7 @@ pub fn may_be_wrong(method: &Method, response: &Response<impl AsRef<[u8]>>) -> b
 }
 
 /// Returns the region in the host of one of Amazon's endpoints.
-pub fn of_endpoint(endpoint: &str) -> Option<String> {
+pub(crate) fn of_endpoint(endpoint: &str) -> Option<String> {
     let uri: Uri = endpoint.parse().ok()?;
     let host = AmazonHost::parse(&uri.host()?.replace(".vpce.amazonaws.", ".amazonaws."))?;
     Some(host.region)

@@ -18,14 +18,14 @@ const EMPTY_PARAMETER: &str = "&WebIdentityToken=";
 
 /// It is read for each request, because Kubernetes rotates the token.
 #[derive(Debug, Clone)]
-pub struct TokenFile {
+pub(crate) struct TokenFile {
     variable: &'static str,
     path: String,
 }
 
 impl TokenFile {
     /// Replaces the token file that `builder` would use, and fails if that has no valid token.
-    pub fn take_over(builder: AmazonS3Builder) -> io::Result<(AmazonS3Builder, Option<Self>)> {
+    pub(crate) fn take_over(builder: AmazonS3Builder) -> io::Result<(AmazonS3Builder, Option<Self>)> {
         let has = |key| builder.get_config_value(&key).is_some();
         // This is the order in which object_store selects a source of credentials.
         let (key, variable) = if has(Key::AccessKeyId) || has(Key::SecretAccessKey) {
@@ -55,7 +55,7 @@ impl TokenFile {
     }
 
     /// Puts the token into a request in which object_store has left it empty.
-    pub fn fill_in(&self, request: &mut HttpRequest) -> Result<(), HttpError> {
+    pub(crate) fn fill_in(&self, request: &mut HttpRequest) -> Result<(), HttpError> {
         if let Some(header) = request.headers_mut().get_mut(AUTHORIZATION).filter(|value| value.is_empty()) {
             let token = self.read().map_err(invalid_request)?;
             *header = HeaderValue::try_from(token).map_err(invalid_request)?;

@@ -43,7 +43,7 @@ const TRANSIENT_CODES: [&str; 18] = [
 
 /// Creates the HTTP clients of one S3 client: that for its bucket, and that for its credentials.
 #[derive(Debug, Clone)]
-pub struct Connector {
+pub(crate) struct Connector {
     pub bucket: Arc<Bucket>,
     pub token_file: Option<TokenFile>,
 }
@@ -141,6 +141,6 @@ fn retried(error: HttpError) -> HttpError {
 }
 
 /// Returns an error that object_store does not retry.
-pub fn invalid_request(cause: impl Into<Box<dyn Error + Send + Sync>>) -> HttpError {
+pub(crate) fn invalid_request(cause: impl Into<Box<dyn Error + Send + Sync>>) -> HttpError {
     HttpError::new_boxed(HttpErrorKind::InvalidRequest, cause.into())
 }

@@ -57,6 +57,6 @@ pub use source::{Expiry, Fingerprints, RELOAD_INTERVAL, Tls, expiries, reload_al
 pub use stream::Stream;
 
 /// ALPN protocols of a port that serves HTTP/2 and HTTP/1.1.
-pub const ALPN_HTTP: &[&str] = &["h2", "http/1.1"];
+pub(crate) const ALPN_HTTP: &[&str] = &["h2", "http/1.1"];
 /// ALPN protocols of a gRPC client.
 pub const ALPN_GRPC: &[&str] = &["h2"];

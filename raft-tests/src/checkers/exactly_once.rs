@@ -18,7 +18,7 @@ use super::{Finding, Findings};
 use crate::history::{Failure, History, Input, Operation, Outcome, Reply};
 
 /// The key prefix of the Lock and Election queues, which the server writes on behalf of its clients.
-pub const LOCK_QUEUES: &str = "line/";
+pub(crate) const LOCK_QUEUES: &str = "line/";
 
 /// Whether the history covers every writer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,12 +74,12 @@ impl Matching {
     }
 
     /// Returns an operation's command, as an index into [`Replay::executed`].
-    pub fn command_index(&self, operation: usize) -> Option<usize> {
+    pub(crate) fn command_index(&self, operation: usize) -> Option<usize> {
         self.op_to_command.get(operation).copied().flatten()
     }
 
     /// Returns a command's operation, as an index into [`History::operations`].
-    pub fn operation_index(&self, command_index: usize) -> Option<usize> {
+    pub(crate) fn operation_index(&self, command_index: usize) -> Option<usize> {
         self.command_to_op.get(command_index).copied().flatten()
     }
 }

@@ -21,7 +21,8 @@ mod tests;
 mod watches;
 mod witness;
 
-pub use self::exactly_once::{LOCK_QUEUES, Matching, Recorded};
+pub(crate) use self::exactly_once::LOCK_QUEUES;
+pub use self::exactly_once::{Matching, Recorded};
 pub use self::final_state::{FinalState, final_state};
 pub use self::leases::{LeaseRules, leases};
 pub use self::linearizability::{Limits, linearizability};

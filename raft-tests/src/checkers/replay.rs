@@ -108,7 +108,7 @@ impl Replay {
     }
 
     /// The command that wrote a revision, as an index of `executed`.
-    pub fn writer_index(&self, revision: Revision) -> Option<usize> {
+    pub(crate) fn writer_index(&self, revision: Revision) -> Option<usize> {
         self.written_at(revision).map(|(executed, _)| *executed)
     }
 
@@ -117,7 +117,7 @@ impl Replay {
     }
 
     /// Everything written from a revision on.
-    pub fn events_from(&self, revision: Revision) -> impl Iterator<Item = &RevisionEvents> {
+    pub(crate) fn events_from(&self, revision: Revision) -> impl Iterator<Item = &RevisionEvents> {
         let skip = usize::try_from(revision.saturating_sub(FIRST_REVISION)).unwrap_or(0);
         self.written.iter().skip(skip).map(|(_, events)| events)
     }

@@ -132,7 +132,7 @@ impl Input {
 
 impl Outcome {
     /// Classifies a client error as a definite failure or an unknown outcome.
-    pub fn from_error(error: &KvError) -> Self {
+    pub(crate) fn from_error(error: &KvError) -> Self {
         match error {
             KvError::Rejected { code, message } => {
                 Self::Failed(Failure::Rejected { code: *code, message: message.clone() })

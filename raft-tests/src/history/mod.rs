@@ -12,7 +12,8 @@ mod watch;
 
 pub use self::kv::{Failure, Input, Operation, Outcome, Reply};
 pub use self::operators::{MemberResponse, OperatorResponse};
-pub use self::recorder::{Clock, History, Pending, Recorder, WatchId};
+pub(crate) use self::recorder::WatchId;
+pub use self::recorder::{Clock, History, Pending, Recorder};
 pub use self::recording_kv::RecordingKv;
 pub use self::runs::{
     CopyOnNode, JobEvent, JobEventKind, PackageObservation, RunInput, RunOperation, RunOutcome, RunResponse,

@@ -35,7 +35,7 @@ pub struct Pending(usize);
 
 /// A watch in the history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct WatchId(usize);
+pub(crate) struct WatchId(usize);
 
 /// Measures the time since a fixed start. It reads `tokio`'s clock, which is virtual in a simulation.
 #[derive(Debug, Clone, Copy)]
@@ -51,7 +51,7 @@ impl Clock {
     }
 
     /// A clock for clients whose times may differ by up to `max_skew`, as they do within one step of a simulation.
-    pub fn with_skew(max_skew: Timestamp) -> Self {
+    pub(crate) fn with_skew(max_skew: Timestamp) -> Self {
         Self { start: tokio::time::Instant::now(), max_skew }
     }
 
@@ -61,7 +61,7 @@ impl Clock {
     }
 
     /// The call time to record: backdated by the skew, so that concurrent operations never appear ordered.
-    pub fn invocation_time(&self) -> Timestamp {
+    pub(crate) fn invocation_time(&self) -> Timestamp {
         self.now().saturating_sub(self.max_skew)
     }
 }
@@ -89,7 +89,7 @@ impl Recorder {
     }
 
     /// Records an invocation. Its outcome is unknown until its return is recorded.
-    pub fn record_invocation(&self, client: u64, invoked_at: Timestamp, input: Input) -> Pending {
+    pub(crate) fn record_invocation(&self, client: u64, invoked_at: Timestamp, input: Input) -> Pending {
         let operations = &mut self.history.lock().operations;
         let outcome = Outcome::Unknown;
         operations.push(Operation { client, invoked_at, returned_at: None, input, outcome });
@@ -97,46 +97,51 @@ impl Recorder {
     }
 
     /// Records an operation's completion.
-    pub fn record_return(&self, pending: Pending, returned_at: Timestamp, outcome: Outcome) {
+    pub(crate) fn record_return(&self, pending: Pending, returned_at: Timestamp, outcome: Outcome) {
         let operation = &mut self.history.lock().operations[pending.0];
         operation.returned_at = Some(returned_at);
         operation.outcome = outcome;
     }
 
     /// Records a watch request.
-    pub fn record_watch(&self, client: u64, requested_at: Timestamp, request: WatchRequest) -> WatchId {
+    pub(crate) fn record_watch(
+        &self,
+        client: u64,
+        requested_at: Timestamp,
+        request: WatchRequest,
+    ) -> WatchId {
         let watches = &mut self.history.lock().watches;
         watches.push(WatchHistory { client, requested_at, request, created: None, responses: Vec::new() });
         WatchId(watches.len() - 1)
     }
 
     /// Records that the store confirmed a watch at `revision`.
-    pub fn watch_created(&self, id: WatchId, created_at: Timestamp, revision: Revision) {
+    pub(crate) fn watch_created(&self, id: WatchId, created_at: Timestamp, revision: Revision) {
         self.history.lock().watches[id.0].created = Some((created_at, revision));
     }
 
     /// Records a response on a watch stream.
-    pub fn watch_response(&self, id: WatchId, received_at: Timestamp, message: WatchMessage) {
+    pub(crate) fn watch_response(&self, id: WatchId, received_at: Timestamp, message: WatchMessage) {
         self.history.lock().watches[id.0].responses.push(WatchResponse { received_at, message });
     }
 
     /// Records a request to the run API, after it has completed or was abandoned.
-    pub fn record_run(&self, operation: RunOperation) {
+    pub(crate) fn record_run(&self, operation: RunOperation) {
         self.history.lock().runs.push(operation);
     }
 
     /// Records an event of a job's process.
-    pub fn record_job(&self, event: JobEvent) {
+    pub(crate) fn record_job(&self, event: JobEvent) {
         self.history.lock().jobs.push(event);
     }
 
     /// Records an observation of a package.
-    pub fn record_package(&self, observation: PackageObservation) {
+    pub(crate) fn record_package(&self, observation: PackageObservation) {
         self.history.lock().packages.push(observation);
     }
 
     /// Records a maintenance or cluster response.
-    pub fn member_response(&self, response: MemberResponse) {
+    pub(crate) fn member_response(&self, response: MemberResponse) {
         self.history.lock().member_responses.push(response);
     }
 }

@@ -5,7 +5,7 @@
 
 use super::step::{Invariant, Step};
 
-pub struct CommittedImmutable;
+pub(crate) struct CommittedImmutable;
 
 impl Invariant for CommittedImmutable {
     fn name(&self) -> &'static str {

@@ -17,7 +17,7 @@ type Configuration = Vec<BTreeSet<ReplicaId>>;
 
 /// Tracks the configurations under which the last committed entry may have been committed.
 #[derive(Default)]
-pub struct CommittedQuorum {
+pub(crate) struct CommittedQuorum {
     max_applied: u64,
     /// The configurations of the replicas that had the highest commit index in the previous step.
     previous_configs: Vec<Configuration>,

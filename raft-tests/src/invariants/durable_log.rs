@@ -5,7 +5,7 @@
 use super::step::{Invariant, Step};
 
 /// Replicas report each change of their logs, from which `step.logs` keeps copies. Each copy must end where its log does.
-pub struct DurableLog;
+pub(crate) struct DurableLog;
 
 impl Invariant for DurableLog {
     fn name(&self) -> &'static str {

@@ -10,7 +10,7 @@ use super::view::ReplicaId;
 
 /// Remembers the leader of each term.
 #[derive(Default)]
-pub struct ElectionSafety {
+pub(crate) struct ElectionSafety {
     leaders: BTreeMap<u64, ReplicaId>,
 }
 

@@ -12,7 +12,7 @@ use super::view::ReplicaId;
 
 /// Remembers the first replica seen at each applied index, with its revision and hash.
 #[derive(Default)]
-pub struct EqualState {
+pub(crate) struct EqualState {
     first_seen: BTreeMap<u64, (ReplicaId, Revision, u64)>,
 }
 

@@ -5,7 +5,7 @@
 use super::step::{Invariant, Step};
 
 /// Reports a truncation by a replica that led the same term before and after the step.
-pub struct LeaderAppendOnly;
+pub(crate) struct LeaderAppendOnly;
 
 impl Invariant for LeaderAppendOnly {
     fn name(&self) -> &'static str {

@@ -9,7 +9,7 @@ use super::step::{Invariant, Step};
 use super::view::ReplicaId;
 
 #[derive(Default)]
-pub struct LeaderCompleteness {
+pub(crate) struct LeaderCompleteness {
     checked: BTreeSet<(u64, ReplicaId)>, // (term, leader)
 }
 

@@ -14,7 +14,7 @@ const MAX_DRIFT_DIVISOR: u32 = 100;
 
 /// Measures real time from the first step in which a replica exists. Lease time cannot start earlier.
 #[derive(Default)]
-pub struct LeaseBounds {
+pub(crate) struct LeaseBounds {
     start: Option<Duration>,
     max_reported_ms: u64, // The highest lease time reported as a violation, to report it only once.
 }

@@ -9,7 +9,7 @@ use super::view::{ClusterView, EntryMark, ReplicaId};
 
 /// The cluster's committed log, with the time at which each entry was first seen committed.
 #[derive(Debug, Default)]
-pub struct Ledger {
+pub(crate) struct Ledger {
     /// Indexed by log index - 1. The entry is `None` if the replica that committed it had already purged it.
     entries: Vec<(Option<EntryMark>, Duration)>,
     /// For each term, the highest commit index that a replica advanced to in that term.
@@ -20,7 +20,7 @@ pub struct Ledger {
 
 /// A replica committed an entry that differs from the ledger's entry at that index.
 #[derive(Debug, Clone, Copy)]
-pub struct Conflict {
+pub(crate) struct Conflict {
     pub replica: ReplicaId,
     pub entry: EntryMark,
     /// The entry that was committed first.
@@ -29,25 +29,25 @@ pub struct Conflict {
 
 impl Ledger {
     /// Index of the last entry known to be committed.
-    pub fn last(&self) -> u64 {
+    pub(crate) fn last(&self) -> u64 {
         self.entries.len() as u64
     }
 
-    pub fn get(&self, index: u64) -> Option<EntryMark> {
+    pub(crate) fn get(&self, index: u64) -> Option<EntryMark> {
         self.entries.get(usize::try_from(index.checked_sub(1)?).ok()?)?.0
     }
 
-    pub fn committed_at(&self, index: u64) -> Option<Duration> {
+    pub(crate) fn committed_at(&self, index: u64) -> Option<Duration> {
         self.entries.get(usize::try_from(index.checked_sub(1)?).ok()?).map(|(_, at)| *at)
     }
 
     /// Returns the last entry that any replica committed while that replica's current term was below `term`.
-    pub fn last_before_term(&self, term: u64) -> Option<EntryMark> {
+    pub(crate) fn last_before_term(&self, term: u64) -> Option<EntryMark> {
         self.get(self.max_commit_by_term.range(..term).map(|(_, index)| *index).max()?)
     }
 
     /// Records the newly committed entries, and returns those that conflict with the ledger.
-    pub fn record_commits(
+    pub(crate) fn record_commits(
         &mut self,
         view: &ClusterView,
         logs: &BTreeMap<ReplicaId, LogMirror>,

@@ -10,7 +10,7 @@ use super::step::{Invariant, Step};
 
 /// Maps each entry's `(index, term)` to its `(checksum, term of the previous entry)`.
 #[derive(Default)]
-pub struct LogMatching {
+pub(crate) struct LogMatching {
     seen: BTreeMap<(u64, u64), (u32, u64)>,
 }
 

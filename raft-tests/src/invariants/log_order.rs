@@ -5,7 +5,7 @@
 
 use super::step::{Invariant, Step};
 
-pub struct LogOrder;
+pub(crate) struct LogOrder;
 
 impl Invariant for LogOrder {
     fn name(&self) -> &'static str {

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use super::view::{EntryMark, LogChange};
 
 #[derive(Debug, Clone, Default)]
-pub struct LogMirror {
+pub(crate) struct LogMirror {
     purged_index: u64,
     purged_term: u64,
     entries: VecDeque<EntryMark>,
@@ -19,14 +19,14 @@ pub struct LogMirror {
 
 /// An entry that was appended or recovered.
 #[derive(Debug, Clone, Copy)]
-pub struct AppendedEntry {
+pub(crate) struct AppendedEntry {
     pub mark: EntryMark,
     pub prev_term: u64, // The term of the preceding entry, or 0 if there is none.
 }
 
 /// What one step's changes did to a log, for the invariants to check.
 #[derive(Debug, Default)]
-pub struct LogEffects {
+pub(crate) struct LogEffects {
     pub appended: Vec<AppendedEntry>,
     pub truncated_from: Option<u64>, // The lowest truncated index.
     /// The first durable index that is missing after a restart.
@@ -37,22 +37,22 @@ pub struct LogEffects {
 
 impl LogMirror {
     /// Returns the last index, or the purged index if the log is empty.
-    pub fn last(&self) -> u64 {
+    pub(crate) fn last(&self) -> u64 {
         self.entries.back().map_or(self.purged_index, |last| last.index)
     }
 
-    pub fn purged(&self) -> u64 {
+    pub(crate) fn purged(&self) -> u64 {
         self.purged_index
     }
 
-    pub fn get(&self, index: u64) -> Option<EntryMark> {
+    pub(crate) fn get(&self, index: u64) -> Option<EntryMark> {
         let first = self.entries.front()?.index;
         let offset = usize::try_from(index.checked_sub(first)?).ok()?;
         self.entries.get(offset).copied()
     }
 
     /// The term at an index; 0 at index 0.
-    pub fn term_at(&self, index: u64) -> Option<u64> {
+    pub(crate) fn term_at(&self, index: u64) -> Option<u64> {
         if index == self.purged_index {
             return Some(self.purged_term);
         }
@@ -60,18 +60,18 @@ impl LogMirror {
     }
 
     /// True if the entry is in the log, or was purged into a checkpoint.
-    pub fn covers(&self, mark: EntryMark) -> bool {
+    pub(crate) fn covers(&self, mark: EntryMark) -> bool {
         mark.index <= self.purged_index || self.get(mark.index) == Some(mark)
     }
 
     /// Like [`Self::covers`], but counts only what would survive a power cut.
-    pub fn covers_durably(&self, mark: EntryMark) -> bool {
+    pub(crate) fn covers_durably(&self, mark: EntryMark) -> bool {
         mark.index <= self.purged_index
             || (mark.index <= self.durable_index && self.get(mark.index) == Some(mark))
             || self.before_damage.iter().any(|before| before.covers_durably(mark))
     }
 
-    pub fn apply(&mut self, change: &LogChange, effects: &mut LogEffects) {
+    pub(crate) fn apply(&mut self, change: &LogChange, effects: &mut LogEffects) {
         match change {
             LogChange::Appended(mark) => self.append(*mark, effects),
             LogChange::Durable { up_to } => {

@@ -127,7 +127,7 @@ impl Invariants {
     }
 
     /// Returns the virtual time of the first step in which a replica had committed this index.
-    pub fn committed_at(&self, index: u64) -> Option<Duration> {
+    pub(crate) fn committed_at(&self, index: u64) -> Option<Duration> {
         self.ledger.committed_at(index)
     }
 

@@ -13,7 +13,7 @@
 
 use super::step::{Invariant, Step};
 
-pub struct Monotonic;
+pub(crate) struct Monotonic;
 
 impl Invariant for Monotonic {
     fn name(&self) -> &'static str {

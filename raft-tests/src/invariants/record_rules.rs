@@ -11,7 +11,7 @@ use super::step::{Invariant, Step};
 
 /// Remembers the records at the last checked revision, to check the transition to the next.
 #[derive(Default)]
-pub struct RecordRules {
+pub(crate) struct RecordRules {
     last: Option<View>,
 }
 

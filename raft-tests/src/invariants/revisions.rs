@@ -8,7 +8,7 @@ use super::step::{Invariant, Step};
 
 const INITIAL_REVISION: Revision = 1;
 
-pub struct Revisions;
+pub(crate) struct Revisions;
 
 impl Invariant for Revisions {
     fn name(&self) -> &'static str {

@@ -9,7 +9,7 @@ use super::step::{Invariant, Step};
 use super::view::{EntryMark, ReplicaId};
 
 #[derive(Default)]
-pub struct StateMachineSafety {
+pub(crate) struct StateMachineSafety {
     /// The first entry that any replica applied at each index, identified by its term and checksum.
     applied: BTreeMap<u64, EntryMark>,
     /// Each replica's (incarnation, last checked index). A restart begins a new incarnation, which is checked again.

@@ -10,7 +10,7 @@ use super::mirror::{LogEffects, LogMirror};
 use super::view::{ClusterView, ReplicaId, ReplicaView};
 
 /// A safety property that is checked after every step.
-pub trait Invariant {
+pub(crate) trait Invariant {
     /// Returns the name under which violations are reported, such as `election-safety`.
     fn name(&self) -> &'static str;
 
@@ -18,7 +18,7 @@ pub trait Invariant {
 }
 
 /// The cluster's state before and after one step.
-pub struct Step<'a> {
+pub(crate) struct Step<'a> {
     pub view: &'a ClusterView, // The replicas after the step.
     /// A copy of each replica's log after the step, with checksums in place of payloads.
     pub logs: &'a BTreeMap<ReplicaId, LogMirror>,
@@ -34,7 +34,7 @@ pub struct Step<'a> {
 
 /// The fields of a [`ReplicaView`] that are compared between steps.
 #[derive(Debug, Clone, Default)]
-pub struct LastSeen {
+pub(crate) struct LastSeen {
     pub incarnation: u64, // The number of times that the replica's process has started.
     pub term: u64,
     pub vote: Option<ReplicaId>,
@@ -52,7 +52,7 @@ pub struct LastSeen {
 
 impl LastSeen {
     /// Copies the replica's current state. If the replica is down, clears `is_leader` and keeps the other fields.
-    pub fn update(&mut self, replica: &ReplicaView) {
+    pub(crate) fn update(&mut self, replica: &ReplicaView) {
         if !replica.alive {
             self.is_leader = false;
             return;
@@ -75,12 +75,12 @@ impl LastSeen {
 
 impl<'a> Step<'a> {
     /// Returns the replicas whose process is running after the step.
-    pub fn alive(&self) -> impl Iterator<Item = &'a ReplicaView> + use<'a> {
+    pub(crate) fn alive(&self) -> impl Iterator<Item = &'a ReplicaView> + use<'a> {
         self.view.replicas.iter().filter(|replica| replica.alive)
     }
 
     /// Returns the replica's state before the step, or `None` if its process has restarted since then.
-    pub fn before_unless_restarted(&self, replica: &ReplicaView) -> Option<&LastSeen> {
+    pub(crate) fn before_unless_restarted(&self, replica: &ReplicaView) -> Option<&LastSeen> {
         self.before.get(&replica.id).filter(|last_seen| last_seen.incarnation == replica.incarnation)
     }
 }

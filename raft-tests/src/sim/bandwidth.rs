@@ -19,7 +19,7 @@ const CHUNKS_PER_SECOND: usize = 20;
 
 /// What each connection of a limited replica can receive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Limit {
+pub(crate) struct Limit {
     pub bytes_per_second: usize,
     /// The connection is reset after this many bytes.
     pub cut_after: usize,
@@ -27,7 +27,7 @@ pub struct Limit {
 
 /// The peer network of one replica. Clones share the limit.
 #[derive(Debug, Clone, Default)]
-pub struct LimitedNet {
+pub(crate) struct LimitedNet {
     limit: Arc<Mutex<Option<Limit>>>,
     /// Used by another fault, `late_response`, to delay the responses on this replica's outgoing connections.
     pub outgoing: DataConnections,
@@ -35,7 +35,7 @@ pub struct LimitedNet {
 
 impl LimitedNet {
     /// Sets or lifts the limit, also for open connections.
-    pub fn set_limit(&self, limit: Option<Limit>) {
+    pub(crate) fn set_limit(&self, limit: Option<Limit>) {
         *self.limit.lock().expect("the lock is not poisoned") = limit;
     }
 

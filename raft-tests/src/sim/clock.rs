@@ -8,13 +8,13 @@ use meta_types::seams::Clock;
 use parking_lot::Mutex;
 
 /// Returns the virtual time since the start of the run. Call it only on a simulated host.
-pub fn virtual_now() -> Duration {
+pub(crate) fn virtual_now() -> Duration {
     turmoil::sim_elapsed().unwrap_or_default()
 }
 
 /// A replica's clock. Clones are the same clock.
 #[derive(Debug, Clone)]
-pub struct SimClock(Arc<Mutex<Rate>>);
+pub(crate) struct SimClock(Arc<Mutex<Rate>>);
 
 /// The clock reads `value` at virtual time `since`, and then advances at `per_mille` / 1000 of virtual time.
 #[derive(Debug)]
@@ -25,11 +25,11 @@ struct Rate {
 }
 
 /// The rate of an accurate clock, in thousandths.
-pub const NOMINAL_RATE: u32 = 1000;
+pub(crate) const NOMINAL_RATE: u32 = 1000;
 
 impl SimClock {
     /// Changes the rate from virtual time `now` on, without a jump.
-    pub fn set_rate(&self, now: Duration, per_mille: u32) {
+    pub(crate) fn set_rate(&self, now: Duration, per_mille: u32) {
         let mut rate = self.0.lock();
         let value = rate.read_at(now);
         *rate = Rate { since: now, value, per_mille };

@@ -16,7 +16,7 @@ const MIN_DATA_WRITE_BYTES: usize = 128;
 
 /// For each peer address, the response buffer of this replica's outgoing connection that last carried data.
 #[derive(Debug, Clone, Default)]
-pub struct DataConnections(Arc<Mutex<BTreeMap<String, Weak<Mutex<Responses>>>>>);
+pub(crate) struct DataConnections(Arc<Mutex<BTreeMap<String, Weak<Mutex<Responses>>>>>);
 
 #[derive(Debug, Default)]
 struct Responses {
@@ -28,16 +28,16 @@ struct Responses {
 }
 
 /// While a `Hold` exists, the connection's responses are buffered. Dropping it delivers them.
-pub struct Hold(Arc<Mutex<Responses>>);
+pub(crate) struct Hold(Arc<Mutex<Responses>>);
 
 impl DataConnections {
-    pub fn wrap(&self, addr: &str, inner: Box<dyn Connection>) -> Box<dyn Connection> {
+    pub(crate) fn wrap(&self, addr: &str, inner: Box<dyn Connection>) -> Box<dyn Connection> {
         let connections = self.clone();
         Box::new(DelayedConnection { inner, addr: addr.to_owned(), connections, responses: Arc::default() })
     }
 
     /// Starts to hold the responses from `addr`. Returns `None` if no open connection has carried data to it.
-    pub fn hold(&self, addr: &str) -> Option<Hold> {
+    pub(crate) fn hold(&self, addr: &str) -> Option<Hold> {
         let responses = self.0.lock().get(addr)?.upgrade()?;
         responses.lock().is_held = true;
         Some(Hold(responses))
@@ -45,7 +45,7 @@ impl DataConnections {
 }
 
 impl Hold {
-    pub fn has_response(&self) -> bool {
+    pub(crate) fn has_response(&self) -> bool {
         !self.0.lock().bytes.is_empty()
     }
 }

@@ -8,7 +8,7 @@ use super::rng::SimRng;
 
 /// The categories under which the report counts faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Kind {
+pub(crate) enum Kind {
     /// A minority of the replicas is absent when the cluster first forms.
     LateFounder,
     /// A process is killed, and usually restarts soon.
@@ -71,7 +71,7 @@ pub enum Kind {
 
 /// A fault with its target and parameters. Replicas are given by index.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Fault {
+pub(crate) enum Fault {
     /// Kills a replica, or the leader if `replica` is `None`. A power cut also loses unsynced writes.
     Crash { replica: Option<usize>, power_cut: bool },
     /// Power fails during a write, after this many write operations.
@@ -117,7 +117,7 @@ pub enum Fault {
 
 /// The shape of a network partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Split {
+pub(crate) enum Split {
     /// Separates a minority from the majority. `turn` rotates the replicas to choose the minority.
     Halves { turn: usize },
     /// Isolates one replica.
@@ -138,7 +138,7 @@ impl Kind {
     /// The kinds that are injected at random times. The others are scheduled separately: [`Self::Replace`] and
     /// [`Self::Relocate`] are procedures that run to completion, [`Self::SlowTransfer`] needs a crash first, and
     /// [`Self::LateResponse`] occurs at most once per seed.
-    pub const RANDOM: &'static [Self] = &[
+    pub(crate) const RANDOM: &'static [Self] = &[
         Self::CrashShort,
         Self::CrashLong,
         Self::PowerCutShort,
@@ -169,7 +169,7 @@ impl Kind {
 
     /// Draws a fault of this kind, or `None` if it does not apply. Most faults hit the replica `victim`. Only the replica
     /// `damage_target` may have its files damaged, so that the cluster can always recover.
-    pub fn draw(self, rng: &SimRng, victim: usize, damage_target: usize) -> Option<Fault> {
+    pub(crate) fn draw(self, rng: &SimRng, victim: usize, damage_target: usize) -> Option<Fault> {
         let crash = |power_cut| Fault::Crash { replica: Some(victim), power_cut };
         Some(match self {
             // The module `first_start` injects this kind, before all other faults.

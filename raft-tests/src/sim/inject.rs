@@ -33,7 +33,7 @@ enum Heal {
     ResetClock(usize),
 }
 
-pub struct Faults {
+pub(crate) struct Faults {
     scheduled: Vec<PlannedFault>,
     /// For each active fault: its end time, its plan, and the action that ends it.
     active: Vec<(Duration, PlannedFault, Heal)>,
@@ -45,7 +45,7 @@ pub struct Faults {
 
 impl Faults {
     /// Schedules the planned faults relative to the current time.
-    pub fn new(world: &World, planned: &[PlannedFault], setting: &super::plan::Setting) -> Self {
+    pub(crate) fn new(world: &World, planned: &[PlannedFault], setting: &super::plan::Setting) -> Self {
         let start = world.now();
         let scheduled =
             planned.iter().map(|planned| PlannedFault { at: start + planned.at, ..planned.clone() });
@@ -60,7 +60,7 @@ impl Faults {
 
     /// Heals and injects the faults that are due. A fault whose precondition fails, such as a leader crash without a
     /// leader, is retried at the next step.
-    pub fn advance(&mut self, world: &mut World) {
+    pub(crate) fn advance(&mut self, world: &mut World) {
         let now = world.now();
         self.late_response = self.late_response.take().and_then(|fault| fault.advance(world));
         for (end, planned, heal) in std::mem::take(&mut self.active) {
@@ -83,20 +83,20 @@ impl Faults {
     }
 
     /// The planned faults that were not injected, or have had no effect yet.
-    pub fn not_injected(&self, world: &World) -> Vec<String> {
+    pub(crate) fn not_injected(&self, world: &World) -> Vec<String> {
         let scheduled = self.scheduled.iter().map(|planned| format!("{:?}", planned.fault));
         let active = self.active.iter().filter(|(_, planned, _)| !raised_alarm(world, &planned.fault));
         let active = active.map(|(_, planned, _)| format!("{:?}", planned.fault));
         scheduled.chain(active).collect()
     }
 
-    pub fn has_remaining(&self) -> bool {
+    pub(crate) fn has_remaining(&self) -> bool {
         !self.scheduled.is_empty() || !self.active.is_empty() || self.late_response.is_some()
     }
 
     /// Heals all active faults, except partitions and holds that involve a replica outside `majority`. Those stay until
     /// [`Self::heal_all`].
-    pub fn heal_within(&mut self, world: &mut World, majority: &[usize]) {
+    pub(crate) fn heal_within(&mut self, world: &mut World, majority: &[usize]) {
         self.scheduled.clear();
         let is_inside = |(a, b): &(usize, usize)| majority.contains(a) && majority.contains(b);
         for (end, planned, heal) in std::mem::take(&mut self.active) {
@@ -117,7 +117,7 @@ impl Faults {
     }
 
     /// Cuts a replica off from the others until [`Self::heal_all`].
-    pub fn isolate(&mut self, world: &mut World, replica: usize) {
+    pub(crate) fn isolate(&mut self, world: &mut World, replica: usize) {
         let fault = Fault::Split(Split::Single(replica));
         let planned =
             PlannedFault { at: world.now(), duration: Duration::ZERO, kind: Kind::SplitSingle, fault };
@@ -125,7 +125,7 @@ impl Faults {
     }
 
     /// Cancels the scheduled faults, heals the active ones, and restarts every crashed replica.
-    pub fn heal_all(&mut self, world: &mut World) {
+    pub(crate) fn heal_all(&mut self, world: &mut World) {
         world.nodes.iter().for_each(|node| node.disk_latency.set(self.base_disk_latency));
         self.scheduled.clear();
         self.late_response = None;

@@ -18,7 +18,7 @@ use super::world::World;
 /// Each phase's timeout. It is below the leader's append timeout, so the leader still awaits the held response.
 const PHASE_TIMEOUT: Duration = Duration::from_millis(900);
 
-pub struct LateResponse {
+pub(crate) struct LateResponse {
     leader: usize,
     term: u64,
     follower: usize,
@@ -46,7 +46,7 @@ enum Phase {
 impl LateResponse {
     /// Starts the fault. It delays the response to a probe if `delay_probe`, and otherwise the response to an append.
     /// Returns `None` unless `follower` is a follower that serves requests.
-    pub fn start(world: &mut World, follower: usize, delay_probe: bool) -> Option<Self> {
+    pub(crate) fn start(world: &mut World, follower: usize, delay_probe: bool) -> Option<Self> {
         let leader = world.leader().filter(|leader| *leader != follower)?;
         let mut fault = Self {
             leader,
@@ -68,7 +68,7 @@ impl LateResponse {
     }
 
     /// Advances the fault after a step of the world. Returns `None` once it has ended, which releases a held response.
-    pub fn advance(mut self, world: &mut World) -> Option<Self> {
+    pub(crate) fn advance(mut self, world: &mut World) -> Option<Self> {
         let leader = world.nodes[self.leader].handle()?;
         let has_same_leader = world.leader() == Some(self.leader) && leader.inspect().term == self.term;
         let has_restarted = world.nodes[self.follower].start_count() > self.expected_starts;

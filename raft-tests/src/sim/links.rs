@@ -13,7 +13,7 @@ use super::fault::Split;
 type Edge = (usize, usize);
 
 /// The state of all links. Hosts are indexed with the replicas first, then the clients.
-pub struct Links {
+pub(crate) struct Links {
     hosts: Vec<String>,
     replicas: usize,
     blocked: BTreeMap<Edge, u32>,
@@ -22,12 +22,12 @@ pub struct Links {
 }
 
 impl Links {
-    pub fn new(hosts: Vec<String>, replicas: usize) -> Self {
+    pub(crate) fn new(hosts: Vec<String>, replicas: usize) -> Self {
         Self { hosts, replicas, blocked: BTreeMap::new(), held: BTreeMap::new(), loss_one_in: None }
     }
 
     /// Returns the edges that a partition blocks. `leader` is used only by [`Split::Leader`].
-    pub fn edges_cut_by(&self, split: &Split, leader: Option<usize>) -> Vec<Edge> {
+    pub(crate) fn edges_cut_by(&self, split: &Split, leader: Option<usize>) -> Vec<Edge> {
         let n = self.replicas;
         // Returns the edges between the replicas that satisfy `in_first` and the others, leaving out `except`.
         let between = |in_first: &dyn Fn(usize) -> bool, except: Option<usize>| {
@@ -59,18 +59,18 @@ impl Links {
         }
     }
 
-    pub fn peer_edges(&self, replica: usize) -> Vec<Edge> {
+    pub(crate) fn peer_edges(&self, replica: usize) -> Vec<Edge> {
         (0..self.replicas).filter(|other| *other != replica).map(|other| (replica, other)).collect()
     }
 
-    pub fn block(&mut self, sim: &mut Sim<'_>, edges: &[Edge]) {
+    pub(crate) fn block(&mut self, sim: &mut Sim<'_>, edges: &[Edge]) {
         for edge in edges {
             *self.blocked.entry(*edge).or_default() += 1;
             self.apply(sim, *edge);
         }
     }
 
-    pub fn unblock(&mut self, sim: &mut Sim<'_>, edges: &[Edge]) {
+    pub(crate) fn unblock(&mut self, sim: &mut Sim<'_>, edges: &[Edge]) {
         for edge in edges {
             remove_fault(&mut self.blocked, *edge);
             self.apply(sim, *edge);
@@ -78,14 +78,14 @@ impl Links {
     }
 
     /// Adds one hold to each link, which queues its messages in both directions.
-    pub fn hold(&mut self, sim: &mut Sim<'_>, edges: &[Edge]) {
+    pub(crate) fn hold(&mut self, sim: &mut Sim<'_>, edges: &[Edge]) {
         for edge in edges {
             *self.held.entry(undirected(*edge)).or_default() += 1;
             self.apply(sim, *edge);
         }
     }
 
-    pub fn release(&mut self, sim: &mut Sim<'_>, edges: &[Edge]) {
+    pub(crate) fn release(&mut self, sim: &mut Sim<'_>, edges: &[Edge]) {
         for edge in edges {
             remove_fault(&mut self.held, undirected(*edge));
             self.apply(sim, *edge);
@@ -93,7 +93,7 @@ impl Links {
     }
 
     /// Drops messages between replicas with probability 1/`one_in`, or stops dropping them.
-    pub fn set_loss(&mut self, sim: &mut Sim<'_>, one_in: Option<u64>) {
+    pub(crate) fn set_loss(&mut self, sim: &mut Sim<'_>, one_in: Option<u64>) {
         self.loss_one_in = one_in;
         for a in 0..self.replicas {
             for b in a + 1..self.replicas {
@@ -102,11 +102,11 @@ impl Links {
         }
     }
 
-    pub fn set_max_latency(&self, sim: &Sim<'_>, (a, b): Edge, max: Duration) {
+    pub(crate) fn set_max_latency(&self, sim: &Sim<'_>, (a, b): Edge, max: Duration) {
         sim.set_link_max_message_latency(self.hosts[a].as_str(), self.hosts[b].as_str(), max);
     }
 
-    pub fn set_latency(&self, sim: &Sim<'_>, (a, b): Edge, latency: Duration) {
+    pub(crate) fn set_latency(&self, sim: &Sim<'_>, (a, b): Edge, latency: Duration) {
         sim.set_link_latency(self.hosts[a].as_str(), self.hosts[b].as_str(), latency);
     }
 

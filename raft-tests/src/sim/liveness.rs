@@ -30,7 +30,7 @@ const FOREVER: Duration = Duration::from_secs(3600); // Longer than any simulati
 
 /// The conditions under which the majority must serve.
 #[derive(Debug, Clone)]
-pub struct Liveness {
+pub(crate) struct Liveness {
     max_sync: Duration, // The longest disk operation in the majority.
     /// The shortest disk operation. If it equals `max_sync`, the replicas tend to act in lockstep.
     min_sync: Duration,
@@ -43,7 +43,7 @@ pub struct Liveness {
 
 impl Liveness {
     /// The faults that precede the phase. None damages files, because a repair can need more than a majority.
-    pub const FAULTS: &'static [Kind] = &[
+    pub(crate) const FAULTS: &'static [Kind] = &[
         Kind::CrashShort,
         Kind::CrashLong,
         Kind::PowerCutLong,
@@ -61,7 +61,7 @@ impl Liveness {
     ];
 
     /// Draws disk and network latencies within the availability guarantee (`docs/learn/guarantees.md`).
-    pub fn draw(rng: SimRng) -> Self {
+    pub(crate) fn draw(rng: SimRng) -> Self {
         let max_sync = Duration::from_millis(*rng.pick(&[2, 100, 300, 600, 1000, 1000]));
         Self {
             max_sync,
@@ -73,12 +73,12 @@ impl Liveness {
         }
     }
 
-    pub fn is_flooded(&self) -> bool {
+    pub(crate) fn is_flooded(&self) -> bool {
         self.is_flooded
     }
 
     /// Runs the phase, and returns what went wrong. The caller ends the faults.
-    pub fn check(&self, world: &mut World, faults: &mut Faults, load: &Load) -> Result<(), String> {
+    pub(crate) fn check(&self, world: &mut World, faults: &mut Faults, load: &Load) -> Result<(), String> {
         let flood = load.flood();
         if self.is_flooded {
             // The timeout covers a few commits.

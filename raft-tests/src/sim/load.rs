@@ -30,7 +30,7 @@ const LIVENESS_LEASE: Duration = Duration::from_secs(30);
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The simulator's handle to the running clients.
-pub struct Load {
+pub(crate) struct Load {
     recorder: Recorder,
     stage: watch::Sender<Stage>,
     shared: Rc<Shared>,
@@ -74,7 +74,7 @@ struct Host {
 
 impl Load {
     /// Creates the client hosts, which start at the next step.
-    pub fn start(world: &mut World, plan: &Plan, clients: &[String], rng: &SimRng) -> Self {
+    pub(crate) fn start(world: &mut World, plan: &Plan, clients: &[String], rng: &SimRng) -> Self {
         let (stage, stages) = watch::channel(Stage::Faults);
         let load = Self { recorder: Recorder::default(), stage, shared: Rc::default() };
         load.shared.running_hosts.set(clients.len() as u64);
@@ -99,26 +99,26 @@ impl Load {
         load
     }
 
-    pub fn set_stage(&self, stage: Stage) {
+    pub(crate) fn set_stage(&self, stage: Stage) {
         self.stage.send_replace(stage);
     }
 
-    pub fn has_finished(&self) -> bool {
+    pub(crate) fn has_finished(&self) -> bool {
         self.shared.running_hosts.get() == 0
     }
 
     /// True if every write probe has succeeded in the last second.
-    pub fn serves(&self, now: Duration) -> bool {
+    pub(crate) fn serves(&self, now: Duration) -> bool {
         self.shared.last_probe_ack.borrow().iter().all(|at| now.saturating_sub(*at) < Duration::from_secs(1))
     }
 
     /// Takes the liveness probe's last successful write, read and renewal, and returns the earliest invocation time.
-    pub fn served_since(&self) -> Duration {
+    pub(crate) fn served_since(&self) -> Duration {
         self.shared.last_successes.iter().map(|last| last.get().invoked_at).min().unwrap_or_default()
     }
 
     /// Like [`Self::served_since`], but returns the earliest completion time.
-    pub fn last_served(&self) -> Duration {
+    pub(crate) fn last_served(&self) -> Duration {
         self.shared.last_successes.iter().map(|last| last.get().completed_at).min().unwrap_or_default()
     }
 
@@ -127,20 +127,20 @@ impl Load {
     }
 
     /// The runs, jobs and packages that are still in progress.
-    pub fn unsettled(&self) -> Vec<String> {
+    pub(crate) fn unsettled(&self) -> Vec<String> {
         self.shared.unsettled.borrow().clone()
     }
 
     /// Returns the violations that the workload observed in the simulated job processes and package files.
-    pub fn job_violations(&self) -> Vec<String> {
+    pub(crate) fn job_violations(&self) -> Vec<String> {
         self.shared.truth.findings()
     }
 
-    pub fn lock_violations(&self) -> Vec<String> {
+    pub(crate) fn lock_violations(&self) -> Vec<String> {
         self.shared.counter_writes.violations()
     }
 
-    pub fn history(&self) -> History {
+    pub(crate) fn history(&self) -> History {
         self.recorder.history()
     }
 }

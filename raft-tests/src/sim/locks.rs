@@ -30,13 +30,13 @@ const MAX_TTL_S: usize = 3;
 
 /// Maps `(service, counter value)` to the id of the client that wrote the value.
 #[derive(Default)]
-pub struct CounterWrites {
+pub(crate) struct CounterWrites {
     writers: RefCell<BTreeMap<(&'static str, u64), u64>>,
     violations: RefCell<Vec<String>>,
 }
 
 impl CounterWrites {
-    pub fn violations(&self) -> Vec<String> {
+    pub(crate) fn violations(&self) -> Vec<String> {
         self.violations.borrow().clone()
     }
 
@@ -57,7 +57,7 @@ enum Service {
 }
 
 /// A client that repeatedly takes a lock or wins an election.
-pub struct LockWorker {
+pub(crate) struct LockWorker {
     /// Provides the key-value client, the randomness, and the signal that the workload has ended.
     pub client: Client,
     pub replicas: Vec<(String, Channel)>, // A gRPC channel to each replica.
@@ -66,7 +66,7 @@ pub struct LockWorker {
 }
 
 impl LockWorker {
-    pub async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         let env = self.client.env.clone();
         env.until_over(async {
             loop {

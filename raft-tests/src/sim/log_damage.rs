@@ -13,7 +13,7 @@ const LOG_DIR: &str = "/data/log";
 const WATERMARK: &str = "/data/watermark";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LogDamage {
+pub(crate) enum LogDamage {
     /// A segment (one file of the log) is cut short.
     Short,
     /// One segment is deleted.
@@ -29,7 +29,7 @@ pub enum LogDamage {
 }
 
 impl LogDamage {
-    pub const ALL: [Self; 6] =
+    pub(crate) const ALL: [Self; 6] =
         [Self::Short, Self::Missing, Self::AllMissing, Self::Flipped, Self::Stale, Self::NoWatermark];
 
     fn apply(self, disk: &MemDisk, rng: &SimRng) {

@@ -12,13 +12,13 @@ use tonic::transport::{Channel, Uri};
 use turmoil::net::{TcpListener, TcpStream};
 
 /// The port of every replica's etcd API.
-pub const CLIENT_PORT: u16 = 2379;
+pub(crate) const CLIENT_PORT: u16 = 2379;
 /// Every replica's Raft port, until a fault moves the replica to another peer address.
-pub const PEER_PORT: u16 = 2380;
+pub(crate) const PEER_PORT: u16 = 2380;
 
 /// turmoil's TCP. It does not retransmit, so a lost segment silently stalls its connection.
 #[derive(Debug, Clone, Copy)]
-pub struct SimNet;
+pub(crate) struct SimNet;
 
 struct SimListener(TcpListener);
 
@@ -56,12 +56,19 @@ impl Listener for SimListener {
 }
 
 /// A client of the replicas with these names. To be called on a simulated host.
-pub fn client(replicas: &[String], options: EtcdOptions, rng: Arc<dyn Rng>) -> Result<EtcdKv, KvError> {
+pub(crate) fn client(
+    replicas: &[String],
+    options: EtcdOptions,
+    rng: Arc<dyn Rng>,
+) -> Result<EtcdKv, KvError> {
     EtcdKv::over(channels(replicas, &options)?, options, rng)
 }
 
 /// A gRPC channel to each of the replicas, with its `host:port`. To be called on a simulated host.
-pub fn channels(replicas: &[String], options: &EtcdOptions) -> Result<Vec<(String, Channel)>, KvError> {
+pub(crate) fn channels(
+    replicas: &[String],
+    options: &EtcdOptions,
+) -> Result<Vec<(String, Channel)>, KvError> {
     let mut channels = Vec::new();
     for replica in replicas {
         let name = format!("{replica}:{CLIENT_PORT}");

@@ -26,7 +26,7 @@ const TABLE_DIR: &str = "/data/tables";
 
 /// The state of a replica's process.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Process {
+pub(crate) enum Process {
     /// Reading its disk, or waiting for peers.
     Starting,
     Running,
@@ -37,7 +37,7 @@ pub enum Process {
 }
 
 /// A replica's host: its disk, clock and network, and the current process.
-pub struct Node {
+pub(crate) struct Node {
     /// The replica's name, which is also its host name.
     pub name: String,
     /// The Raft port that the next process binds. A fault can change it.
@@ -69,7 +69,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The fault that a disk's next operations will hit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum DiskFault {
+pub(crate) enum DiskFault {
     #[default]
     None,
     /// Syncs fail from the next one on.
@@ -81,7 +81,7 @@ pub enum DiskFault {
 }
 
 impl Node {
-    pub fn new(name: String, setting: Rc<Setting>, rng: &SimRng) -> Self {
+    pub(crate) fn new(name: String, setting: Rc<Setting>, rng: &SimRng) -> Self {
         Self {
             rng: rng.fork(&name),
             name,
@@ -101,7 +101,7 @@ impl Node {
     }
 
     /// Runs one process, until it fails to start or exits with an error.
-    pub async fn run(self: Rc<Self>) {
+    pub(crate) async fn run(self: Rc<Self>) {
         self.start_count.set(self.start_count.get() + 1);
         self.process.replace(Process::Starting);
         let exit_reason = match self.start().await {
@@ -153,7 +153,7 @@ impl Node {
     }
 
     /// The Raft address that the next process advertises.
-    pub fn peer_addr(&self) -> String {
+    pub(crate) fn peer_addr(&self) -> String {
         format!("{}:{}", self.name, self.peer_port.get())
     }
 
@@ -195,24 +195,24 @@ impl Node {
     }
 
     /// Returns the Raft handle, or `None` until the process has created it.
-    pub fn handle(&self) -> Option<RaftHandle> {
+    pub(crate) fn handle(&self) -> Option<RaftHandle> {
         self.handle.borrow().clone()
     }
 
-    pub fn process(&self) -> Process {
+    pub(crate) fn process(&self) -> Process {
         self.process.borrow().clone()
     }
 
-    pub fn start_count(&self) -> u64 {
+    pub(crate) fn start_count(&self) -> u64 {
         self.start_count.get()
     }
 
     /// Asks this replica, the leader, to transfer the leadership to member `to`.
-    pub fn move_leader(&self, to: u64) {
+    pub(crate) fn move_leader(&self, to: u64) {
         self.request(AdminRequest::MoveLeader(to));
     }
 
-    pub fn change_members(&self, change: MemberChange) {
+    pub(crate) fn change_members(&self, change: MemberChange) {
         self.request(AdminRequest::Change(change));
     }
 
@@ -223,7 +223,7 @@ impl Node {
         }
     }
 
-    pub fn replace_disk(&self) {
+    pub(crate) fn replace_disk(&self) {
         // The simulator ends a disk fault once `disk_errors` has grown. Add one, so that a fault on the old disk ends.
         self.past_disk_errors.set(self.disk_errors() + 1);
         self.disk.replace(MemDisk::default());
@@ -232,7 +232,7 @@ impl Node {
 
     /// Records a crash. Without a power cut, all writes survive. With a power cut, the synced writes survive, and
     /// `power_cut_seed` selects which unsynced writes also survive.
-    pub fn on_crash(&self, power_cut_seed: Option<u64>) {
+    pub(crate) fn on_crash(&self, power_cut_seed: Option<u64>) {
         self.handle.take();
         self.requests.take();
         self.process.replace(Process::Down);
@@ -247,7 +247,7 @@ impl Node {
         }
     }
 
-    pub fn set_disk_fault(&self, disk_fault: DiskFault) {
+    pub(crate) fn set_disk_fault(&self, disk_fault: DiskFault) {
         self.disk_fault.set(disk_fault);
         self.apply_disk_fault();
     }
@@ -270,17 +270,17 @@ impl Node {
     }
 
     /// Returns how many writes and syncs have failed, on all disks that it has had.
-    pub fn disk_errors(&self) -> u64 {
+    pub(crate) fn disk_errors(&self) -> u64 {
         self.past_disk_errors.get() + self.disk.borrow().refusals()
     }
 
     /// Returns a handle that shares the disk's state.
-    pub fn disk(&self) -> MemDisk {
+    pub(crate) fn disk(&self) -> MemDisk {
         self.disk.borrow().clone()
     }
 
     /// Flips a bit in the newest or the previous checkpoint, or deletes it if `delete`. False if there is none.
-    pub fn damage_checkpoint(&self, newest: bool, delete: bool) -> bool {
+    pub(crate) fn damage_checkpoint(&self, newest: bool, delete: bool) -> bool {
         let disk = self.disk();
         let mut files = disk.list(Path::new(CHECKPOINT_DIR)).unwrap_or_default();
         files.retain(|name| name.starts_with("generation-"));
@@ -291,14 +291,14 @@ impl Node {
     }
 
     /// Lists the finished tables (data files that checkpoints share) of large values if `of_values`, or else of keys.
-    pub fn tables(&self, of_values: bool) -> Vec<String> {
+    pub(crate) fn tables(&self, of_values: bool) -> Vec<String> {
         let mut files = self.disk().list(Path::new(TABLE_DIR)).unwrap_or_default();
         files.retain(|name| name.starts_with("values-") == of_values && !name.contains('.'));
         files
     }
 
     /// Flips a bit in a random one of [`Self::tables`], or deletes it if `delete`. Returns false if there is none.
-    pub fn damage_table(&self, of_values: bool, delete: bool) -> bool {
+    pub(crate) fn damage_table(&self, of_values: bool, delete: bool) -> bool {
         let files = self.tables(of_values);
         if !files.is_empty() {
             self.damage(&Path::new(TABLE_DIR).join(self.rng.pick(&files)), delete);
@@ -319,7 +319,7 @@ impl Node {
         disk.put(path, bytes);
     }
 
-    pub fn has_checkpoint(&self) -> bool {
+    pub(crate) fn has_checkpoint(&self) -> bool {
         let files = self.disk().list(Path::new(CHECKPOINT_DIR)).unwrap_or_default();
         files.iter().any(|name| name.starts_with("generation-"))
     }

@@ -20,7 +20,7 @@ type Payloads = BTreeMap<(u64, u64), Bytes>;
 
 /// What a replica had applied at some moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct StateSample {
+pub(crate) struct StateSample {
     pub index: u64, // Of the last applied entry.
     pub revision: i64,
     pub hash: u64,
@@ -43,7 +43,7 @@ struct ReplicaTracker {
 }
 
 #[derive(Default)]
-pub struct Observer {
+pub(crate) struct Observer {
     trackers: Vec<ReplicaTracker>,
     pub payloads: Payloads,
     /// The first state that was observed at each applied index.
@@ -55,22 +55,22 @@ pub struct Observer {
 }
 
 impl Observer {
-    pub fn new(replicas: usize) -> Self {
+    pub(crate) fn new(replicas: usize) -> Self {
         Self { trackers: (0..replicas).map(|_| ReplicaTracker::default()).collect(), ..Self::default() }
     }
 
     /// Forgets a replica that is being replaced by a new member.
-    pub fn forget(&mut self, replica: usize) {
+    pub(crate) fn forget(&mut self, replica: usize) {
         self.trackers[replica] = ReplicaTracker::default();
     }
 
     /// Records that a fault damaged the replica's log, so durable entries may be missing at its next start.
-    pub fn record_damage(&mut self, replica: usize) {
+    pub(crate) fn record_damage(&mut self, replica: usize) {
         self.trackers[replica].is_damaged = true;
     }
 
     /// Returns the current view, and records its changes in the trace. A `Node` is the simulated machine of a replica.
-    pub fn observe(&mut self, at: Duration, nodes: &[Rc<Node>], trace: &mut Trace) -> ClusterView {
+    pub(crate) fn observe(&mut self, at: Duration, nodes: &[Rc<Node>], trace: &mut Trace) -> ClusterView {
         let mut replicas = Vec::new();
         for (replica, node) in nodes.iter().enumerate() {
             if let Some(view) = self.observe_replica(at, replica, node, trace) {
@@ -326,7 +326,7 @@ fn describe(change: &LogChange) -> String {
 }
 
 /// Converts an openraft index to a 1-based one, with 0 for none.
-pub fn one_based(index: Option<u64>) -> u64 {
+pub(crate) fn one_based(index: Option<u64>) -> u64 {
     index.map_or(0, |index| index + 1)
 }
 

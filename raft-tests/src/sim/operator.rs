@@ -28,7 +28,7 @@ const FAKE_MEMBER_ID: u64 = 4711;
 /// The learner's peer URL. Nothing listens on it.
 const LEARNER_URL: &str = "http://c1:2381";
 
-pub struct Operator {
+pub(crate) struct Operator {
     /// Provides the randomness, and tells whether faults are still injected.
     pub client: Client,
     /// The replicas, by name.
@@ -41,7 +41,7 @@ pub struct Operator {
 
 /// A member that the operator added.
 #[derive(Debug, Clone, Copy)]
-pub struct Learner {
+pub(crate) struct Learner {
     id: u64,
     /// A removal was requested, and its outcome is unknown.
     may_be_removed: bool,
@@ -50,7 +50,7 @@ pub struct Learner {
 type CallResult = Result<(), Status>;
 
 impl Operator {
-    pub async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         let env = self.client.env.clone();
         env.until_over(async {
             loop {

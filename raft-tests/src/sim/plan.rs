@@ -13,7 +13,7 @@ use super::rng::SimRng;
 
 /// The cluster's configuration. Its `Debug` output is part of the trace hash.
 #[derive(Debug, Clone)]
-pub struct Setting {
+pub(crate) struct Setting {
     pub names: Vec<String>,
     /// Whether a majority forms the cluster while the other replicas have not started yet.
     pub late_founders: bool,
@@ -34,7 +34,7 @@ pub struct Setting {
 }
 
 #[derive(Debug, Clone)]
-pub struct PlannedFault {
+pub(crate) struct PlannedFault {
     /// The start, relative to the beginning of the fault window.
     pub at: Duration,
     /// The duration, or the downtime of a crash. Instantaneous faults ignore it.
@@ -45,7 +45,7 @@ pub struct PlannedFault {
 }
 
 #[derive(Debug, Clone)]
-pub struct Plan {
+pub(crate) struct Plan {
     pub setting: Setting,
     pub faults: Vec<PlannedFault>,
     /// Whether the workload also has packages, runs and jobs.
@@ -63,7 +63,7 @@ const TIMINGS: [(u64, u64, u64); 5] =
 const LIVENESS_ONE_IN: u64 = 6;
 
 impl Plan {
-    pub fn draw(rng: &SimRng) -> Self {
+    pub(crate) fn draw(rng: &SimRng) -> Self {
         let replicas = if rng.one_in(3) { 5 } else { 3 };
         let ms = Duration::from_millis;
         let (heartbeat, election_min, election_max) = *rng.pick(&TIMINGS);

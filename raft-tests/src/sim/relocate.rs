@@ -10,7 +10,7 @@ use super::world::World;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone)]
-pub struct Relocation {
+pub(crate) struct Relocation {
     pub(super) replica: usize, // An index into `World::nodes`, the replicas.
     id: u64,                   // The replica's member id.
     port: u16,                 // The new peer port.

@@ -12,7 +12,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A replacement in progress. Its `Debug` output is part of the trace hash, by which two runs of a seed are compared.
 #[derive(Debug, Clone)]
-pub struct Replacement {
+pub(crate) struct Replacement {
     pub(super) replica: usize,
     /// The id of the member that is removed.
     old: u64,

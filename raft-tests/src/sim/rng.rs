@@ -13,15 +13,15 @@ pub(super) const FNV_PRIME: u64 = 0x100_0000_01b3;
 
 /// splitmix64, seeded. Clones share the state.
 #[derive(Debug, Clone)]
-pub struct SimRng(Arc<Mutex<u64>>);
+pub(crate) struct SimRng(Arc<Mutex<u64>>);
 
 impl SimRng {
-    pub fn new(seed: u64) -> Self {
+    pub(crate) fn new(seed: u64) -> Self {
         Self(Arc::new(Mutex::new(seed)))
     }
 
     /// Derives a generator from the current state and `name`, without advancing this one.
-    pub fn fork(&self, name: &str) -> Self {
+    pub(crate) fn fork(&self, name: &str) -> Self {
         let mut hash = FNV_OFFSET_BASIS ^ *self.0.lock();
         for byte in name.bytes() {
             hash = (hash ^ u64::from(byte)).wrapping_mul(FNV_PRIME);
@@ -30,30 +30,30 @@ impl SimRng {
     }
 
     /// Draws a number in `0..n`. Panics if `n` is 0.
-    pub fn below(&self, n: u64) -> u64 {
+    pub(crate) fn below(&self, n: u64) -> u64 {
         self.next_u64() % n
     }
 
     /// Draws a number in `low..=high`.
-    pub fn within(&self, low: u64, high: u64) -> u64 {
+    pub(crate) fn within(&self, low: u64, high: u64) -> u64 {
         low + self.below(high - low + 1)
     }
 
     /// A time from `low` to `high` milliseconds.
-    pub fn millis(&self, low: u64, high: u64) -> Duration {
+    pub(crate) fn millis(&self, low: u64, high: u64) -> Duration {
         Duration::from_millis(self.within(low, high))
     }
 
-    pub fn one_in(&self, n: u64) -> bool {
+    pub(crate) fn one_in(&self, n: u64) -> bool {
         self.below(n) == 0
     }
 
     /// Picks a uniformly random item. Panics if there is none.
-    pub fn pick<'a, T>(&self, items: &'a [T]) -> &'a T {
+    pub(crate) fn pick<'a, T>(&self, items: &'a [T]) -> &'a T {
         &items[self.below(items.len() as u64) as usize]
     }
 
-    pub fn shuffle<T>(&self, items: &mut [T]) {
+    pub(crate) fn shuffle<T>(&self, items: &mut [T]) {
         for last in (1..items.len()).rev() {
             items.swap(last, self.below(last as u64 + 1) as usize);
         }

@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use super::rng::{FNV_OFFSET_BASIS, FNV_PRIME};
 
-pub struct Trace {
+pub(crate) struct Trace {
     hash: u64,                              // FNV-1a.
     file: Option<BufWriter<std::fs::File>>, // The optional event log.
 }
 
 impl Trace {
-    pub fn new(file: Option<std::fs::File>) -> Self {
+    pub(crate) fn new(file: Option<std::fs::File>) -> Self {
         Self { hash: FNV_OFFSET_BASIS, file: file.map(BufWriter::new) }
     }
 
-    pub fn record(&mut self, at: Duration, event: impl fmt::Display) {
+    pub(crate) fn record(&mut self, at: Duration, event: impl fmt::Display) {
         let line = format!("{:>10.4} {event}\n", at.as_secs_f64());
         for byte in line.bytes() {
             self.hash = (self.hash ^ u64::from(byte)).wrapping_mul(FNV_PRIME);
@@ -29,14 +29,14 @@ impl Trace {
         }
     }
 
-    pub fn write_unhashed(&mut self, text: impl fmt::Display) {
+    pub(crate) fn write_unhashed(&mut self, text: impl fmt::Display) {
         if let Some(file) = &mut self.file {
             // The indent replaces the timestamp. `record` reports write errors.
             let _ = writeln!(file, "           {text}");
         }
     }
 
-    pub fn hash(&self) -> u64 {
+    pub(crate) fn hash(&self) -> u64 {
         self.hash
     }
 }

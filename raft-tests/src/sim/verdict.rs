@@ -20,7 +20,7 @@ const MIN_SUCCESSFUL_CALLS: u64 = 50;
 const MAX_REPORTED_PER_CHECK: usize = 5;
 
 /// Runs the checkers that need the whole history, and fills in the report.
-pub fn check(world: &mut World, history: &History, report: &mut Report) {
+pub(crate) fn check(world: &mut World, history: &History, report: &mut Report) {
     let log = match committed_log(world) {
         Ok(log) => log,
         Err(error) => return world.violation("committed-log", error),
@@ -56,7 +56,7 @@ pub fn check(world: &mut World, history: &History, report: &mut Report) {
 }
 
 /// Appends the committed commands to the event log, for debugging.
-pub fn log_committed_entries(world: &mut World) {
+pub(crate) fn log_committed_entries(world: &mut World) {
     let log = committed_log(world).unwrap_or_default();
     for entry in &log {
         for command in entry.batch.iter().flat_map(|batch| &batch.commands) {
@@ -150,7 +150,7 @@ impl Report {
     }
 
     /// Copies the simulator's counters, violations and trace hash.
-    pub fn add_world_counts(&mut self, world: &World) {
+    pub(crate) fn add_world_counts(&mut self, world: &World) {
         self.leaders = world.observer.leaders.len() as u64;
         self.replica_starts = world.nodes.iter().map(|node| node.start_count()).sum();
         self.steps = world.steps;

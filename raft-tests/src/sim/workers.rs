@@ -12,23 +12,23 @@ use super::rng::SimRng;
 
 /// The latency range of a disk. Clones share it, so that a fault can slow a running replica.
 #[derive(Debug, Clone)]
-pub struct DiskLatency {
+pub(crate) struct DiskLatency {
     min_us: Arc<AtomicU64>,
     max_us: Arc<AtomicU64>,
 }
 
 impl DiskLatency {
-    pub fn new((min, max): (Duration, Duration)) -> Self {
+    pub(crate) fn new((min, max): (Duration, Duration)) -> Self {
         let disk_latency = Self { min_us: Arc::default(), max_us: Arc::default() };
         disk_latency.set((min, max));
         disk_latency
     }
 
-    pub fn min(&self) -> Duration {
+    pub(crate) fn min(&self) -> Duration {
         Duration::from_micros(self.min_us.load(Ordering::Relaxed))
     }
 
-    pub fn set(&self, (min, max): (Duration, Duration)) {
+    pub(crate) fn set(&self, (min, max): (Duration, Duration)) {
         self.min_us.store(min.as_micros() as u64, Ordering::Relaxed);
         self.max_us.store(max.as_micros() as u64, Ordering::Relaxed);
     }
@@ -36,7 +36,7 @@ impl DiskLatency {
 
 /// Implements `Workers`, the trait through which a replica starts threads and waits for its disk.
 #[derive(Debug, Clone)]
-pub struct SimWorkers {
+pub(crate) struct SimWorkers {
     pub disk_latency: DiskLatency,
     pub rng: SimRng,
 }

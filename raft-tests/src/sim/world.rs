@@ -20,7 +20,7 @@ use super::trace::Trace;
 use crate::invariants::{Invariants, Violation};
 
 /// The hosts, the network, and everything that was observed in one simulation.
-pub struct World {
+pub(crate) struct World {
     pub(super) sim: Sim<'static>,
     pub(super) nodes: Vec<Rc<Node>>,
     pub(super) links: Links,
@@ -48,7 +48,7 @@ pub struct World {
 
 impl World {
     /// Creates replicas with empty disks. They start at the first step.
-    pub fn new(
+    pub(crate) fn new(
         plan: &Plan,
         clients: &[String],
         rng: &SimRng,
@@ -104,7 +104,7 @@ impl World {
         }
     }
 
-    pub fn add_client<F>(&mut self, name: &str, work: F)
+    pub(crate) fn add_client<F>(&mut self, name: &str, work: F)
     where
         F: Future<Output = ()> + 'static,
     {
@@ -114,12 +114,12 @@ impl World {
         });
     }
 
-    pub fn now(&self) -> Duration {
+    pub(crate) fn now(&self) -> Duration {
         self.sim.elapsed()
     }
 
     /// Advances one tick, checks the invariants, crashes the hosts whose process exited, and performs due restarts.
-    pub fn step(&mut self) {
+    pub(crate) fn step(&mut self) {
         if let Err(error) = self.sim.step() {
             self.violation("simulation", error.to_string());
         }
@@ -166,13 +166,13 @@ impl World {
         self.sim.bounce(node.name.as_str());
     }
 
-    pub fn violation(&mut self, name: &'static str, text: String) {
+    pub(crate) fn violation(&mut self, name: &'static str, text: String) {
         let at = self.now();
         self.violations.push(Violation { name, at, text });
     }
 
     /// Returns the replica that leads the highest term, as an index into `nodes`.
-    pub fn leader(&self) -> Option<usize> {
+    pub(crate) fn leader(&self) -> Option<usize> {
         let inspections = self.nodes.iter().enumerate().filter_map(|(replica, node)| {
             let inspection = node.handle()?.inspect();
             inspection.leads.then_some((inspection.term, replica))
@@ -181,7 +181,7 @@ impl World {
     }
 
     /// Steps until `done` holds. Returns false after `limit` of virtual time, or on a violation.
-    pub fn step_until(&mut self, limit: Duration, mut done: impl FnMut(&Self) -> bool) -> bool {
+    pub(crate) fn step_until(&mut self, limit: Duration, mut done: impl FnMut(&Self) -> bool) -> bool {
         let end = self.now() + limit;
         while !done(self) {
             if self.now() >= end || !self.violations.is_empty() {
@@ -193,7 +193,7 @@ impl World {
     }
 
     /// True if every replica serves, follows the same leader, has applied the leader's log, and has the same state.
-    pub fn converged(&self) -> bool {
+    pub(crate) fn converged(&self) -> bool {
         let Some(leader) = self.leader() else { return false };
         let Some(leader_handle) = self.nodes[leader].handle() else { return false };
         let last = leader_handle.log().last().map_or(0, |last| last.index);
@@ -209,14 +209,14 @@ impl World {
     }
 
     /// True if every replica serves, and none is being replaced or moved.
-    pub fn all_serve(&self) -> bool {
+    pub(crate) fn all_serve(&self) -> bool {
         self.replacement.is_none()
             && self.relocation.is_none()
             && (0..self.nodes.len()).all(|replica| self.is_serving(replica))
     }
 
     /// Summarizes each replica's Raft status, for the message of a liveness violation.
-    pub fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         let describe_node = |node: &Rc<Node>| match node.handle() {
             None => format!("{} {:?}", node.name, node.process()),
             Some(handle) => {

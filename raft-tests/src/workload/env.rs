@@ -90,7 +90,7 @@ impl Env {
     }
 
     /// True during the fault phase.
-    pub fn is_fault_phase(&self) -> bool {
+    pub(crate) fn is_fault_phase(&self) -> bool {
         self.stage() == Stage::Faults
     }
 
@@ -100,7 +100,7 @@ impl Env {
     }
 
     /// Runs `work` until it completes or the stage is [`Stage::Over`].
-    pub async fn until_over(&self, work: impl Future<Output = ()>) {
+    pub(crate) async fn until_over(&self, work: impl Future<Output = ()>) {
         tokio::select! {
             biased;
             () = self.reached(Stage::Over) => {}
@@ -109,17 +109,17 @@ impl Env {
     }
 
     /// The highest revision that any client has observed.
-    pub fn newest_revision(&self) -> Revision {
+    pub(crate) fn newest_revision(&self) -> Revision {
         self.newest_revision.load(Ordering::Relaxed).max(1)
     }
 
     /// Records that a client has observed `revision`.
-    pub fn observe_revision(&self, revision: Revision) {
+    pub(crate) fn observe_revision(&self, revision: Revision) {
         self.newest_revision.fetch_max(revision, Ordering::Relaxed);
     }
 
     /// Returns an independent random stream for `stream_id`, so that one client's draws do not affect another's.
-    pub fn rng_for(&self, stream_id: u64) -> WorkloadRng {
+    pub(crate) fn rng_for(&self, stream_id: u64) -> WorkloadRng {
         // Decorrelate consecutive ids, with the constants of splitmix64.
         let mixed =
             (self.seed ^ stream_id.wrapping_mul(0x9e37_79b9_7f4a_7c15)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -132,7 +132,7 @@ impl Env {
     }
 
     /// Opens a connection to the store that records each call in the history, as client `id`.
-    pub fn recording_kv(&self, id: u64) -> RecordingKv {
+    pub(crate) fn recording_kv(&self, id: u64) -> RecordingKv {
         RecordingKv::new((self.connect)(id), self.recorder.clone(), self.clock, id)
     }
 }

@@ -15,7 +15,7 @@ use meta_types::{
 
 use super::env::Client;
 
-pub const PREFIX: &str = "k/";
+pub(crate) const PREFIX: &str = "k/";
 const MAX_ATTEMPTS: usize = 3; // The limit for a compare-and-set whose outcome is unknown.
 const MAX_PADDING: usize = 6_000; // The bytes that are added to an occasional large value.
 
@@ -28,18 +28,18 @@ pub struct KvOptions {
     pub pause: Duration,
 }
 
-pub struct KvClient {
+pub(crate) struct KvClient {
     client: Client,
     options: KvOptions,
     write_count: u64,
 }
 
 impl KvClient {
-    pub fn new(client: Client, options: KvOptions) -> Self {
+    pub(crate) fn new(client: Client, options: KvOptions) -> Self {
         Self { client, options, write_count: 0 }
     }
 
-    pub async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         let env = self.client.env.clone();
         env.until_over(async {
             loop {
@@ -224,7 +224,7 @@ impl KvClient {
 }
 
 /// Compacts periodically, usually a little behind the newest revision.
-pub async fn compact(mut client: Client, interval: Duration) {
+pub(crate) async fn compact(mut client: Client, interval: Duration) {
     let env = client.env.clone();
     env.until_over(async {
         loop {

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::env::Client;
 
 /// The prefix of keys that are attached to leases.
-pub const PREFIX: &str = "l/";
+pub(crate) const PREFIX: &str = "l/";
 /// The number of keys that all lease clients share. A put moves such a key from one lease to another.
 const SHARED_KEYS: usize = 3;
 /// Range of the requested TTL in seconds. The store may raise it to its minimum.
@@ -22,7 +22,7 @@ const EXPIRY_TIMEOUT: Duration = Duration::from_secs(8);
 const MAX_RENEWAL_DELAY: Duration = Duration::from_millis(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-pub struct LeaseClient {
+pub(crate) struct LeaseClient {
     client: Client,
     pause: Duration,
     write_count: u64,
@@ -35,12 +35,12 @@ struct Lease {
 }
 
 impl LeaseClient {
-    pub fn new(client: Client, pause: Duration) -> Self {
+    pub(crate) fn new(client: Client, pause: Duration) -> Self {
         Self { client, pause, write_count: 0 }
     }
 
     /// Takes one lease after another through its life cycle, until the simulation ends.
-    pub async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         let env = self.client.env.clone();
         env.until_over(async {
             loop {

@@ -126,7 +126,7 @@ impl OneCore {
     }
 
     /// Takes the snapshots of the job scheduler's records. There is one for each write that changed a record.
-    pub fn take_records(&self) -> Vec<records::View> {
+    pub(crate) fn take_records(&self) -> Vec<records::View> {
         std::mem::take(&mut self.state.lock().records)
     }
 

@@ -26,7 +26,7 @@ enum WatchEnd {
 }
 
 /// Opens one watch after another until the simulation ends.
-pub async fn watch(mut client: Client) {
+pub(crate) async fn watch(mut client: Client) {
     let env = client.env.clone();
     env.until_over(async {
         let mut resume: Option<(WatchRequest, Revision)> = None;

@@ -7,7 +7,7 @@ use crate::conformance::flink::{VERSIONS, fetch, script};
 use crate::shipped;
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
-pub enum Subject {
+pub(crate) enum Subject {
     /// Flink's failover with Metastore as its HA service, compared with ZooKeeper. Needs Debian's libzookeeper-java.
     FlinkHa,
     /// Flink applications on our nodes, compared with ones that are started by hand. Needs libzookeeper-java and MinIO.
@@ -19,7 +19,7 @@ pub enum Subject {
 }
 
 /// Prints one table for each Flink version.
-pub fn run(subject: Subject, rounds: usize) -> anyhow::Result<()> {
+pub(crate) fn run(subject: Subject, rounds: usize) -> anyhow::Result<()> {
     let name = match subject {
         Subject::FlinkApplications => "benchmarks.applications",
         Subject::Watching => "benchmarks.watching",

@@ -37,7 +37,7 @@ fn numbers<const N: usize>(text: &str, skipped: usize) -> Option<[f64; N]> {
 
 /// Returns the result of `measure`, and the percentage of CPU time that unrelated processes used meanwhile. `measure` must wait
 /// for all its child processes, or they count as unrelated.
-pub fn during<T>(measure: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<(T, f64)> {
+pub(crate) fn during<T>(measure: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<(T, f64)> {
     let before = Ticks::sample()?;
     let result = measure()?;
     let after = Ticks::sample()?;

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::gateway::call;
 use crate::{servers::Servers, tools};
 
-pub const KIND: &str = "frozen-leader"; // The name of this workload.
+pub(crate) const KIND: &str = "frozen-leader"; // The name of this workload.
 
 const FIRST_ELECTION_WAIT: Duration = Duration::from_secs(2);
 /// This timeout is short, because a put that was forwarded to the frozen leader never returns.
@@ -18,7 +18,7 @@ const PUT_TIMEOUT: Duration = Duration::from_millis(150);
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-pub fn measure(servers: &Servers) -> anyhow::Result<Value> {
+pub(crate) fn measure(servers: &Servers) -> anyhow::Result<Value> {
     sleep(FIRST_ELECTION_WAIT);
     let is_leader = |address: &String| {
         call(address, "maintenance/status", "{}", TIMEOUT)

@@ -8,10 +8,10 @@ use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
 /// Longer than the 7 s after which Metastore and etcd time a request out.
-pub const CALL_TIMEOUT: Duration = Duration::from_secs(8);
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Posts `body` to `/v3/METHOD` of etcd's JSON gateway. Fails unless the status is 200.
-pub fn call(address: &str, method: &str, body: &str, timeout: Duration) -> anyhow::Result<Value> {
+pub(crate) fn call(address: &str, method: &str, body: &str, timeout: Duration) -> anyhow::Result<Value> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(timeout))?;
     let request = format!(
@@ -26,11 +26,11 @@ pub fn call(address: &str, method: &str, body: &str, timeout: Duration) -> anyho
     Ok(serde_json::from_str(body)?)
 }
 
-pub fn status(address: &str) -> Option<Value> {
+pub(crate) fn status(address: &str) -> Option<Value> {
     call(address, "maintenance/status", "{}", CALL_TIMEOUT).ok()
 }
 
-pub fn highest_term(addresses: &[String]) -> anyhow::Result<u64> {
+pub(crate) fn highest_term(addresses: &[String]) -> anyhow::Result<u64> {
     let terms = addresses.iter().filter_map(|address| status(address)?["raftTerm"].as_str()?.parse().ok());
     terms.max().context("no member reports its term")
 }

@@ -47,7 +47,7 @@ const AXES: [Axis; 4] = [
     Axis { unit: "replicas", operation: "a put, each replica", sizes: &[1, 3, 5], cost: put_per_replica },
 ];
 
-pub struct Settings<'a> {
+pub(crate) struct Settings<'a> {
     /// The number of rounds, whose median is reported.
     pub rounds: usize,
     pub seconds: u32,
@@ -55,7 +55,7 @@ pub struct Settings<'a> {
 }
 
 /// Measures every axis on each product that can form a cluster. Returns the rows for a graph, and a Markdown table.
-pub fn run(products: &[Peer], settings: &Settings<'_>) -> anyhow::Result<(Vec<Value>, String)> {
+pub(crate) fn run(products: &[Peer], settings: &Settings<'_>) -> anyhow::Result<(Vec<Value>, String)> {
     let mut rows = Vec::new();
     let mut table = String::from("| | | server CPU, us | rises by | |\n|---|---|---|---|---|\n");
     for product in products.iter().filter(|product| product.supports_size(3)) {

@@ -50,7 +50,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// The flags of `cargo xtask bench`.
 #[derive(Debug, Args)]
-pub struct Bench {
+pub(crate) struct Bench {
     /// Run this Flink benchmark instead of those of the store.
     subject: Option<flink::Subject>,
     /// The number of rounds. The median of their ratios is compared with the target. With --overload, 1 by default.
@@ -102,7 +102,7 @@ pub struct Bench {
 }
 
 /// Runs the benchmarks, writes `results.jsonl`, `table.md` and with `--curves` `graph.svg`, and prints the table.
-pub fn run(bench: &Bench) -> anyhow::Result<()> {
+pub(crate) fn run(bench: &Bench) -> anyhow::Result<()> {
     if let Some(subject) = bench.subject {
         return flink::run(subject, bench.rounds);
     }

@@ -9,12 +9,12 @@ use super::workloads::{Reference, Workload};
 use crate::{servers::Servers, tools};
 
 /// The label of etcd in the results. Its version is [`tools::ETCD`].
-pub const ETCD: &str = "etcd-3.7.3";
+pub(crate) const ETCD: &str = "etcd-3.7.3";
 /// The label of a second Metastore build, whose directory is given with `--baseline`.
-pub const BASELINE: &str = "baseline";
+pub(crate) const BASELINE: &str = "baseline";
 
 /// One of the servers that are compared with each other; not a Raft peer.
-pub struct Peer {
+pub(crate) struct Peer {
     pub name: &'static str,
     program: Program,
 }
@@ -27,7 +27,7 @@ enum Program {
 
 /// Returns the servers in `names`, or all available ones if it is empty. `bin_dir` is the directory of `metastored`.
 /// A `baseline` is always added.
-pub fn all(names: &[String], bin_dir: &Path, baseline: Option<&Path>) -> anyhow::Result<Vec<Peer>> {
+pub(crate) fn all(names: &[String], bin_dir: &Path, baseline: Option<&Path>) -> anyhow::Result<Vec<Peer>> {
     let is_selected = |name: &str| names.is_empty() || names.iter().any(|selected| selected == name);
     let mut peers = Vec::new();
     if is_selected("metastore") {
@@ -62,12 +62,12 @@ impl Peer {
     }
 
     /// Whether this server can form a cluster of that size. `floor` is a single process.
-    pub const fn supports_size(&self, members: usize) -> bool {
+    pub(crate) const fn supports_size(&self, members: usize) -> bool {
         matches!(self.program, Program::Etcd(..)) || members == 1
     }
 
     /// `floor` runs only the workloads that have a performance target relative to its mode. Other servers run all.
-    pub fn runs_workload(&self, workload: &Workload) -> bool {
+    pub(crate) fn runs_workload(&self, workload: &Workload) -> bool {
         match &self.program {
             Program::Etcd(..) => true,
             Program::Floor(mode) => workload.targets.iter().any(|target| target.reference == *mode),
@@ -75,17 +75,22 @@ impl Peer {
     }
 
     /// Starts an empty cluster with default settings.
-    pub fn start(&self, members: usize, dir: &Path) -> anyhow::Result<Servers> {
+    pub(crate) fn start(&self, members: usize, dir: &Path) -> anyhow::Result<Servers> {
         self.start_with(members, dir, None)
     }
 
     /// Like [`Self::start`], with mutual TLS if `tls` names a directory of certificates.
-    pub fn start_with(&self, members: usize, dir: &Path, tls: Option<&Path>) -> anyhow::Result<Servers> {
+    pub(crate) fn start_with(
+        &self,
+        members: usize,
+        dir: &Path,
+        tls: Option<&Path>,
+    ) -> anyhow::Result<Servers> {
         self.start_behind(members, dir, tls, |address| Ok(address.to_owned()))
     }
 
     /// Like [`Self::start_with`], but `advertise` maps each Raft port to the address that the other members dial.
-    pub fn start_behind(
+    pub(crate) fn start_behind(
         &self,
         members: usize,
         dir: &Path,

@@ -20,7 +20,7 @@ const METRICS: [(&str, &str); 6] = [
 ];
 
 /// Returns a table with a line for each target that has measurements.
-pub fn table(rows: &[Value]) -> String {
+pub(crate) fn table(rows: &[Value]) -> String {
     let mut table = String::from(
         "| work | replicas | figure | metastore | reference | ratio | rounds | wanted | |\n|---|---|---|---|---|---|---|---|---|\n",
     );
@@ -36,7 +36,7 @@ pub fn table(rows: &[Value]) -> String {
 }
 
 /// Returns a table of the ratios to the `--baseline` build, or "" without one. The range of the ratios shows the noise.
-pub fn baseline_table(rows: &[Value]) -> String {
+pub(crate) fn baseline_table(rows: &[Value]) -> String {
     let line = |workload: &Workload, target: &Target| {
         let Target { members, metric, .. } = *target;
         let rows = Series { rows, workload: workload.name(), metric };
@@ -63,7 +63,7 @@ pub fn baseline_table(rows: &[Value]) -> String {
 }
 
 /// Returns a line for a requested workload that had no quiet round, so that its unchecked targets are visible.
-pub fn missing(rows: &[Value], workload: &Workload, members: usize) -> Option<String> {
+pub(crate) fn missing(rows: &[Value], workload: &Workload, members: usize) -> Option<String> {
     let name = workload.name();
     let is_measured = rows.iter().any(|row| row["work"] == *name && row["members"] == members);
     (!is_measured).then(|| format!("| {name} | {members} | | | | | 0 | | **no quiet round** |\n"))
@@ -114,7 +114,7 @@ fn ratios(ours: &BTreeMap<u64, f64>, theirs: &BTreeMap<u64, f64>) -> Vec<f64> {
 }
 
 /// For an even count, returns the upper of the two middle values.
-pub fn median(mut values: Vec<f64>) -> Option<f64> {
+pub(crate) fn median(mut values: Vec<f64>) -> Option<f64> {
     values.sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied()
 }

@@ -4,7 +4,7 @@
 /// A case gets at most this many attempts per requested round.
 const MAX_ATTEMPTS_PER_ROUND: usize = 4;
 
-pub enum Round {
+pub(crate) enum Round {
     Quiet,
     /// Unrelated processes used too much CPU.
     Disturbed,
@@ -19,7 +19,7 @@ struct Counts {
 }
 
 /// Measures the cases in turns until each has had `required` quiet rounds. `measure` gets the round's number, from 1.
-pub fn repeat<C>(
+pub(crate) fn repeat<C>(
     cases: &[C],
     required: usize,
     mut measure: impl FnMut(&C, usize) -> anyhow::Result<Round>,

@@ -7,7 +7,7 @@ use crate::{npm, releases, shipped, tools};
 
 /// Compares this version with the binaries in `baseline`, or else with a build of the latest release. `parts` selects the
 /// measurements; an empty list selects all except `width`.
-pub fn run(rounds: usize, parts: &[String], baseline: Option<&Path>) -> anyhow::Result<()> {
+pub(crate) fn run(rounds: usize, parts: &[String], baseline: Option<&Path>) -> anyhow::Result<()> {
     npm::install()?; // The part `console` drives a browser.
     let baseline_dir = if let Some(baseline) = baseline {
         std::path::absolute(baseline)?

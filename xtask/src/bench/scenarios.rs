@@ -98,7 +98,7 @@ const METRICS: [(&str, Target); 17] = [
 
 /// Runs `required` quiet rounds on every server that can form a cluster of three. Returns a Markdown table of the medians. That
 /// takes more than an hour, so `scenes.jsonl` and `scenes.md` in `out` are written after each round.
-pub fn run(peers: &[Peer], required: usize, out: &Path) -> anyhow::Result<String> {
+pub(crate) fn run(peers: &[Peer], required: usize, out: &Path) -> anyhow::Result<String> {
     let peers: Vec<_> = peers.iter().filter(|peer| peer.supports_size(3)).enumerate().collect();
     let mut measured: Vec<_> = peers.iter().map(|(_, peer)| (peer.name, Vec::new())).collect();
     let (dir, mut rows) = (out.join("data"), File::create(out.join("scenes.jsonl"))?);

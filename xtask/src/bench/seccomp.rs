@@ -11,18 +11,18 @@ use anyhow::Context as _;
 const POLL_TIMEOUT_MS: i32 = 200;
 
 /// Receives the held calls. They fail once this value is dropped.
-pub struct Listener(OwnedFd);
+pub(crate) struct Listener(OwnedFd);
 
 impl Listener {
     /// Holds both `calls` of the calling thread, and of the threads and processes that it starts, for the rest of their
     /// lives. A call whose third argument is below `min_length` is not held. Call this at most once per thread.
-    pub fn install(calls: [libc::c_long; 2], min_length: u32) -> anyhow::Result<Self> {
+    pub(crate) fn install(calls: [libc::c_long; 2], min_length: u32) -> anyhow::Result<Self> {
         let listener = install_filter(calls, min_length);
         listener.map(Self).context("installing a seccomp filter, which needs Linux 5.19 or newer")
     }
 
     /// Returns the next held call, or `None` after a short time without one.
-    pub fn receive(&self) -> Option<libc::seccomp_notif> {
+    pub(crate) fn receive(&self) -> Option<libc::seccomp_notif> {
         let fd = self.0.as_raw_fd();
         let mut ready = libc::pollfd { fd, events: libc::POLLIN, revents: 0 };
         // SAFETY: the struct holds only integers, and the kernel requires that they are zero.
@@ -37,7 +37,7 @@ impl Listener {
     }
 
     /// Lets the held call with this id continue.
-    pub fn release(&self, id: u64) {
+    pub(crate) fn release(&self, id: u64) {
         let flags = libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32;
         let mut response = libc::seccomp_notif_resp { id, val: 0, error: 0, flags };
         // SAFETY: the argument has the request's type. The call fails only if the process was killed.

@@ -1,7 +1,7 @@
 //! Lists the benchmark's workloads and targets. A target bounds the ratio of Metastore's result to that of another server.
 
 #[derive(Clone)]
-pub struct Workload {
+pub(crate) struct Workload {
     /// The workload's name on the command line of `load`, the load generator.
     pub kind: &'static str,
     pub clients: u32,
@@ -10,7 +10,7 @@ pub struct Workload {
     pub tls: bool,
 }
 
-pub struct Target {
+pub(crate) struct Target {
     pub members: usize, // The cluster size.
     /// A field of `load`'s JSON report. `cpu_us` and `written_bytes` are per operation.
     pub metric: &'static str,
@@ -21,7 +21,7 @@ pub struct Target {
 
 /// The server that a target is relative to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reference {
+pub(crate) enum Reference {
     Etcd,
     /// `floor bare`: a minimal gRPC server that stores nothing.
     Bare,
@@ -58,7 +58,7 @@ const CURVES: [&str; 4] = ["put", "get", "serializable-get", "txn"];
 const CURVE_CLIENTS: [u32; 5] = [1, 4, 16, 64, 256];
 
 /// Returns [`WORKLOADS`], and with `curves` also the further client counts for the plots.
-pub fn all(curves: bool) -> Vec<Workload> {
+pub(crate) fn all(curves: bool) -> Vec<Workload> {
     let has_targets =
         |kind, clients| WORKLOADS.iter().any(|listed| listed.kind == kind && listed.clients == clients);
     let extra = CURVES.iter().flat_map(|kind| CURVE_CLIENTS.map(|clients| workload(kind, clients, &[])));
@@ -66,7 +66,7 @@ pub fn all(curves: bool) -> Vec<Workload> {
     WORKLOADS.iter().cloned().chain(extra).collect()
 }
 
-pub const WORKLOADS: &[Workload] = &[
+pub(crate) const WORKLOADS: &[Workload] = &[
     workload("put", 64, PUT),
     workload("put", 256, PUT),
     Workload { tls: true, ..workload("put", 64, &[versus_etcd(3, "cpu_us", 0.4)]) },
@@ -103,7 +103,7 @@ pub const WORKLOADS: &[Workload] = &[
 
 impl Workload {
     /// Returns the name in the results, such as `put-64` for puts from 64 clients.
-    pub fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         format!("{}{}-{}", if self.tls { "tls-" } else { "" }, self.kind, self.clients)
     }
 }

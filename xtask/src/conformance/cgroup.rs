@@ -7,7 +7,7 @@ use anyhow::bail;
 use super::{EXIT_SKIPPED, Outcome, on_path, output_dir, system_tests};
 use crate::{shipped, tools};
 
-pub fn run() -> anyhow::Result<Outcome> {
+pub(crate) fn run() -> anyhow::Result<Outcome> {
     let programs = ["qemu-system-x86_64", "busybox", "apt-get", "strip", "xzcat"];
     let missing_systemd = (!Path::new("/lib/systemd/systemd").exists()).then_some("systemd");
     if let Some(missing) = programs.into_iter().find(|program| !on_path(program)).or(missing_systemd) {

@@ -9,7 +9,7 @@ use crate::tools::{self, etcd};
 /// The script skips each client that it cannot install, and exits with this code if it skipped all.
 const EXIT_NO_CLIENT: i32 = 3;
 
-pub fn run() -> anyhow::Result<Outcome> {
+pub(crate) fn run() -> anyhow::Result<Outcome> {
     // Without etcd, the script skips etcdctl and reports that.
     let etcd_dir = etcd(tools::ETCD).unwrap_or_default();
     let mut scenario = tools::program("bash", &[]);

@@ -3,7 +3,7 @@
 use super::{Outcome, on_path};
 use crate::{npm, shipped, tools};
 
-pub fn run() -> anyhow::Result<Outcome> {
+pub(crate) fn run() -> anyhow::Result<Outcome> {
     let browser = std::env::var_os("CHROMIUM").is_none().then_some("chromium"); // `CHROMIUM` is its path.
     if let Some(missing) = ["npm", "javac", "jar"].into_iter().chain(browser).find(|name| !on_path(name)) {
         return Ok(Outcome::Skipped(format!("no {missing}")));

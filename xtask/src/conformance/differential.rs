@@ -9,7 +9,7 @@ use crate::{
     tools::{self, etcd},
 };
 
-pub fn run(args: &Conformance) -> anyhow::Result<Outcome> {
+pub(crate) fn run(args: &Conformance) -> anyhow::Result<Outcome> {
     let etcd = match etcd(tools::ETCD) {
         Ok(dir) => dir,
         Err(reason) => return Ok(Outcome::Skipped(reason)),

@@ -33,19 +33,19 @@ impl EarlierFlags {
         self.from.unwrap_or(releases::LATEST)
     }
 
-    pub fn is_set(&self) -> bool {
+    pub(crate) fn is_set(&self) -> bool {
         self.from.is_some() || self.from_binaries.is_some()
     }
 
     /// Prepares the latest release, for a test that runs it beside this version.
-    pub fn prepare(&self) -> anyhow::Result<EarlierOrSkip> {
+    pub(crate) fn prepare(&self) -> anyhow::Result<EarlierOrSkip> {
         let version = self.release().version;
         ensure!(self.release() == releases::LATEST, "{version} cannot run beside this version: omit --from");
         self.prepare_any()
     }
 
     /// Checks out the selected release, and builds it unless `--from-binaries` is given.
-    pub fn prepare_any(&self) -> anyhow::Result<EarlierOrSkip> {
+    pub(crate) fn prepare_any(&self) -> anyhow::Result<EarlierOrSkip> {
         let release = self.release();
         // All conformance suites share the worktree and the build.
         let dir = output_dir().join("releases").join(releases::short(release.commit));

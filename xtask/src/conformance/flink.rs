@@ -13,7 +13,7 @@ use crate::shipped::prebuilt_or_debug as binaries;
 use crate::{flink_plugin, tools};
 
 /// The releases on which all campaigns run: the newest of each major version.
-pub const VERSIONS: [&str; 2] = ["1.20.5", "2.3.0"];
+pub(crate) const VERSIONS: [&str; 2] = ["1.20.5", "2.3.0"];
 
 /// The number of rounds of `rounds.py`, each of which kills a process.
 const KILL_ROUNDS: &str = "8";
@@ -267,7 +267,7 @@ fn on_versions(only_newest: bool, binaries: &Path, campaigns: &[(&str, &[&str])]
 }
 
 /// Returns the directory of a Flink installation, which it downloads once.
-pub fn fetch(version: &str) -> anyhow::Result<PathBuf> {
+pub(crate) fn fetch(version: &str) -> anyhow::Result<PathBuf> {
     let mut download = tools::program("bash", &[]);
     download.arg(tools::root().join("deploy/get-flink.sh")).arg(output_dir()).arg(version);
     let home = tools::output(&mut download).with_context(|| format!("failed to download Flink {version}"))?;
@@ -275,7 +275,7 @@ pub fn fetch(version: &str) -> anyhow::Result<PathBuf> {
 }
 
 /// Runs a module of `systest`, or a `.py` file of `flink/`, with the Flink in `home`. Its logs and data stay only after a failure.
-pub fn script(name: &str, home: &Path, binaries: &Path, args: &[&str]) -> anyhow::Result<()> {
+pub(crate) fn script(name: &str, home: &Path, binaries: &Path, args: &[&str]) -> anyhow::Result<()> {
     // Each script has its own directory, so that several can run at once.
     let flink = home.file_name().unwrap_or_default().display();
     let short_name =

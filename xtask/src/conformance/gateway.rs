@@ -23,7 +23,7 @@ const CAPTURED: [&str; 4] = ["token", "member_id", "key", "rev"];
 const SHOWN_CHARS: usize = 1000; // Of a response that differs.
 
 /// Compares plain HTTP/1.1, and then HTTP/2 with mutual TLS.
-pub fn run() -> anyhow::Result<Outcome> {
+pub(crate) fn run() -> anyhow::Result<Outcome> {
     if let Some(missing) = ["curl", "openssl"].into_iter().find(|program| !on_path(program)) {
         return Ok(Outcome::Skipped(format!("no {missing}")));
     }

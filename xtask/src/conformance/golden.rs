@@ -17,7 +17,7 @@ const INTENDED_DIFFERENCES: &[(&str, &str)] = &[
     ),
 ];
 
-pub fn run() -> anyhow::Result<Outcome> {
+pub(crate) fn run() -> anyhow::Result<Outcome> {
     if !on_path("python3") {
         return Ok(Outcome::Skipped("no python3".into()));
     }

@@ -6,7 +6,7 @@ use super::{Outcome, output_dir};
 use crate::shipped::prebuilt_or_debug;
 use crate::tools;
 
-pub fn run(flags: &EarlierFlags) -> anyhow::Result<Outcome> {
+pub(crate) fn run(flags: &EarlierFlags) -> anyhow::Result<Outcome> {
     let old = match flags.prepare()? {
         Ok(earlier) => earlier.binaries,
         Err(reason) => return Ok(Outcome::Skipped(reason)),

@@ -12,7 +12,7 @@ mod differential;
 mod earlier;
 mod faults;
 mod fencing;
-pub mod flink;
+pub(crate) mod flink;
 mod gateway;
 mod golden;
 mod java_jar;
@@ -42,7 +42,7 @@ const EXIT_SKIPPED: u8 = 3;
 
 /// Runs one part or all of them.
 #[derive(Debug, Args)]
-pub struct Conformance {
+pub(crate) struct Conformance {
     /// The part to run; all by default.
     part: Option<Part>,
     /// The random seed (differential, flink-clocks), or that of the first round (flink-recovery).
@@ -191,7 +191,7 @@ enum Outcome {
     Skipped(String),
 }
 
-pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
     let parts = args.part.map_or_else(|| Part::value_variants().to_vec(), |part| vec![part]);
     let (mut passed, mut failed) = (0, 0);
     for part in parts {

@@ -13,7 +13,7 @@ use crate::{shipped, tools};
 const EXIT_INCONCLUSIVE: i32 = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, ValueEnum)]
-pub enum Fault {
+pub(crate) enum Fault {
     /// Random members get SIGKILL, and restart.
     Kill,
     /// The leader is paused for 1 to 5 seconds.
@@ -23,7 +23,7 @@ pub enum Fault {
 }
 
 /// Runs the suite under `--fault`, or else under each fault in turn.
-pub fn run(args: &Conformance) -> anyhow::Result<Outcome> {
+pub(crate) fn run(args: &Conformance) -> anyhow::Result<Outcome> {
     if !on_path("go") {
         return Ok(Outcome::Skipped("no Go".into()));
     }

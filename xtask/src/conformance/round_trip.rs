@@ -21,7 +21,7 @@ const CASES: [&str; 6] = ["empty", "large-values", "many-levels", "many-users", 
 const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// `mib` is the size of the live values in the last case.
-pub fn run(mib: u64) -> anyhow::Result<Outcome> {
+pub(crate) fn run(mib: u64) -> anyhow::Result<Outcome> {
     let etcd = match tools::etcd(tools::ETCD) {
         Ok(dir) => dir,
         Err(reason) => return Ok(Outcome::Skipped(reason)),

@@ -1,6 +1,6 @@
 //! Implements `cargo xtask dist`: writes the archive, checks that it runs a job, and builds the `.deb` and the `.rpm`.
 
-pub mod packages;
+pub(crate) mod packages;
 
 use std::{
     fs,
@@ -17,7 +17,7 @@ use crate::{flink_plugin, installed, tidy, tools};
 const INJECTED_BUGS_MARKER: &[u8] = concat!("known bugs are ", "built in").as_bytes();
 
 /// Builds and writes `metastore-VERSION-linux-ARCH.tar.gz` into `out`, and then a `.deb` and an `.rpm` of it.
-pub fn run(out: &Path, prebuilt: Option<&Path>, is_archive_only: bool) -> anyhow::Result<()> {
+pub(crate) fn run(out: &Path, prebuilt: Option<&Path>, is_archive_only: bool) -> anyhow::Result<()> {
     if let Some(program) =
         packages::PROGRAMS.iter().find(|program| !is_archive_only && !tools::on_path(program))
     {
@@ -41,7 +41,7 @@ pub fn run(out: &Path, prebuilt: Option<&Path>, is_archive_only: bool) -> anyhow
 
 /// Writes the archive with the binaries in `prebuilt`, or else with a release build, and returns its path. The archive
 /// gets its final name only after it has passed its check.
-pub fn write(out: &Path, prebuilt: Option<&Path>) -> anyhow::Result<PathBuf> {
+pub(crate) fn write(out: &Path, prebuilt: Option<&Path>) -> anyhow::Result<PathBuf> {
     let root = tools::root();
     let binaries = prebuilt.map_or_else(shipped::build_release, |dir| Ok(dir.to_owned()))?;
     for binary in BINARIES {
@@ -86,7 +86,12 @@ fn has_marker(bytes: &[u8]) -> bool {
 }
 
 /// Writes the content of the archive into `tree`.
-pub fn lay_out(root: &Path, binaries: &Path, plugin_jars: &[PathBuf], tree: &Path) -> anyhow::Result<()> {
+pub(crate) fn lay_out(
+    root: &Path,
+    binaries: &Path,
+    plugin_jars: &[PathBuf],
+    tree: &Path,
+) -> anyhow::Result<()> {
     let bin = tree.join("bin");
     fs::create_dir_all(&bin)?;
     for binary in BINARIES {

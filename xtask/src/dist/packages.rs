@@ -10,7 +10,7 @@ use super::{copy, copy_tree, list};
 use crate::shipped::BINARIES;
 use crate::tools;
 
-pub const PROGRAMS: [&str; 5] = ["dpkg-deb", "lintian", "rpmbuild", "readelf", "strip"];
+pub(crate) const PROGRAMS: [&str; 5] = ["dpkg-deb", "lintian", "rpmbuild", "readelf", "strip"];
 
 const LINTIAN_OVERRIDES: &str =
     "# The YAML parser is written in Rust, and shares an error message with libyaml.
@@ -31,26 +31,26 @@ const DOCUMENTS: [&str; 5] = ["docs", "README.md", "CHANGELOG.md", "SECURITY.md"
 const NEEDRESTART_CONF: &str = "etc/needrestart/conf.d/metastore.conf";
 
 #[derive(Clone, Copy)]
-pub enum Compression {
+pub(crate) enum Compression {
     Best,
     /// For the large binaries of tests.
     Fast,
 }
 
 /// The source tree whose `deploy/package` describes a package.
-pub struct Source {
+pub(crate) struct Source {
     pub root: PathBuf,
     pub version: &'static str,
 }
 
 impl Source {
-    pub fn current() -> Self {
+    pub(crate) fn current() -> Self {
         Self { root: tools::root(), version: VERSION }
     }
 }
 
 /// Writes both packages into `out`, and returns their paths. Fails if lintian finds an error.
-pub fn write(archive: &Path, out: &Path, compression: Compression) -> anyhow::Result<[PathBuf; 2]> {
+pub(crate) fn write(archive: &Path, out: &Path, compression: Compression) -> anyhow::Result<[PathBuf; 2]> {
     let scratch = stage(&Source::current(), archive)?;
     let rpm = build_rpm(scratch.path(), out, compression)?;
     let deb = build_deb(scratch.path(), VERSION, out, compression)?;
@@ -59,7 +59,7 @@ pub fn write(archive: &Path, out: &Path, compression: Compression) -> anyhow::Re
 }
 
 /// Writes only the `.deb`, without running lintian, for a test that installs it. `source` may be an earlier release.
-pub fn write_unchecked_deb(source: &Source, archive: &Path, out: &Path) -> anyhow::Result<PathBuf> {
+pub(crate) fn write_unchecked_deb(source: &Source, archive: &Path, out: &Path) -> anyhow::Result<PathBuf> {
     build_deb(stage(source, archive)?.path(), source.version, out, Compression::Fast)
 }
 

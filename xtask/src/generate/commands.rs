@@ -19,7 +19,7 @@ struct Help {
 type FirstUses = BTreeMap<(String, String), String>;
 
 /// Returns the page of a binary, with `intro` after its description. Examples are left to `--help`.
-pub fn page(binary: &str, intro: &str) -> anyhow::Result<String> {
+pub(crate) fn page(binary: &str, intro: &str) -> anyhow::Result<String> {
     let help = parse(&stdout(binary, &["--help"])?);
     let links: Vec<_> =
         help.commands.iter().map(|(name, _)| link(name, &format!("{binary} {name}"))).collect();

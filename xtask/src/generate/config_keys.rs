@@ -6,7 +6,7 @@ use anyhow::Context as _;
 
 use super::list;
 
-pub struct Role {
+pub(crate) struct Role {
     pub name: &'static str,
     /// The output of `metastored conf ROLE`.
     pub annotated: String,
@@ -22,7 +22,7 @@ values in effect. The default follows each key in parentheses, unless it is empt
 ";
 
 /// Returns the page, with one section for each set of roles that shares keys.
-pub fn page(roles: &[Role]) -> anyhow::Result<String> {
+pub(crate) fn page(roles: &[Role]) -> anyhow::Result<String> {
     let mut roles_by_row: BTreeMap<[String; 3], Vec<&str>> = BTreeMap::new();
     for role in roles {
         for row in rows(role)? {

@@ -16,7 +16,7 @@ created the object, or a submitter of the [team](../operate/teams.md) that owns 
 
 ";
 
-pub fn page(document: &Value) -> String {
+pub(crate) fn page(document: &Value) -> String {
     let rows = entries(&document["paths"]).flat_map(|(path, methods)| {
         entries(methods).map(move |(method, operation)| {
             let text = |field: &str| operation[field].as_str().unwrap_or_default().to_owned();

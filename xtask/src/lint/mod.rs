@@ -10,7 +10,7 @@ use crate::{npm, shipped, tidy, tools};
 const DENY_WARNINGS: &str = "-Dwarnings";
 
 /// Stops at the first check that fails. `without_compiler` skips clippy and rustdoc.
-pub fn run(without_compiler: bool) -> anyhow::Result<()> {
+pub(crate) fn run(without_compiler: bool) -> anyhow::Result<()> {
     tools::step("fmt", || tools::run(&mut tools::cargo(&["fmt", "--all", "--check"])))?;
     tools::step("tidy", tidy::run)?;
     tools::step("scripts", scripts::check)?;

@@ -36,7 +36,7 @@ impl Language {
 }
 
 /// Checks the syntax of every shell script with `bash -n`, and lints the scripts that are not exempt.
-pub fn check() -> anyhow::Result<()> {
+pub(crate) fn check() -> anyhow::Result<()> {
     let scripts = scripts()?;
     for (_, file) in scripts.iter().filter(|(language, _)| *language == Language::Shell) {
         tools::run(&mut tools::program("bash", &["-n", file]))?;

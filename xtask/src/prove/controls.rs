@@ -27,7 +27,7 @@ struct Caught {
 }
 
 /// Tests every bug, or the one that `only` names, on `jobs` threads. Returns the number of bugs, or fails if one is not caught.
-pub fn run(binary: &Path, first_seed: u64, only: Option<&str>, jobs: usize) -> anyhow::Result<usize> {
+pub(crate) fn run(binary: &Path, first_seed: u64, only: Option<&str>, jobs: usize) -> anyhow::Result<usize> {
     let mut bugs = list_bugs(binary)?;
     bugs.retain(|bug| only.is_none_or(|only| bug.name == only));
     if bugs.is_empty() {

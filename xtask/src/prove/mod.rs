@@ -29,7 +29,7 @@ const DEFAULT_SEEDS: u64 = 300;
     cargo xtask prove --seeds 5000     more seeds\n  \
     cargo xtask prove --seed 4711      replay one seed, with its events in target/prove/4711.log if it fails\n  \
     cargo xtask prove --controls       only the injected bugs")]
-pub struct Prove {
+pub(crate) struct Prove {
     /// The number of seeds: 300 by default, or 1 with --seed.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: Option<u64>,
@@ -68,11 +68,11 @@ impl Prove {
 }
 
 /// Runs the default set, which every change must pass.
-pub fn check() -> anyhow::Result<()> {
+pub(crate) fn check() -> anyhow::Result<()> {
     run(&Prove::default())
 }
 
-pub fn run(prove: &Prove) -> anyhow::Result<()> {
+pub(crate) fn run(prove: &Prove) -> anyhow::Result<()> {
     let invoked_at = Instant::now();
     let binary = if prove.optimized { build_optimized()? } else { build()? };
     let started = Instant::now();

@@ -11,12 +11,12 @@ use serde_json::Value;
 const HANG_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Returns the seed's report, or the reason why there is none. The simulator writes its events to the file `log`.
-pub fn run(binary: &Path, seed: u64, log: Option<&Path>) -> Result<Value, String> {
+pub(crate) fn run(binary: &Path, seed: u64, log: Option<&Path>) -> Result<Value, String> {
     run_with(binary, seed, log, None)
 }
 
 /// Like [`run`], with the injected bug that `control` names enabled.
-pub fn run_with(
+pub(crate) fn run_with(
     binary: &Path,
     seed: u64,
     log: Option<&Path>,
@@ -66,12 +66,12 @@ fn longest_cpu_wait(pid: u32) -> Duration {
     Duration::from_nanos(waits.max().unwrap_or(0))
 }
 
-pub fn violations(report: &Value) -> Vec<String> {
+pub(crate) fn violations(report: &Value) -> Vec<String> {
     let violations = report["violations"].as_array().cloned().unwrap_or_default();
     violations.iter().map(|text| text.as_str().unwrap_or_default().to_owned()).collect()
 }
 
 /// Returns the hash of the simulation's events. Determinism requires the same hash each time that a seed runs.
-pub fn trace_hash(report: &Result<Value, String>) -> Option<String> {
+pub(crate) fn trace_hash(report: &Result<Value, String>) -> Option<String> {
     report.as_ref().ok().and_then(|report| report["trace"].as_str().map(str::to_owned))
 }

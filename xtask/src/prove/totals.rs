@@ -31,7 +31,7 @@ const OPERATOR_RESPONSE_KINDS: usize = 5;
 const SEEDS_PER_PROGRESS_LINE: u64 = 20;
 
 #[derive(Default)]
-pub struct Totals {
+pub(crate) struct Totals {
     seeds: u64,
     sums: BTreeMap<&'static str, u64>,
     faults: BTreeMap<String, u64>,
@@ -41,7 +41,7 @@ pub struct Totals {
 
 impl Totals {
     /// Adds the JSON report of the seed `number`, or the reason why the simulator wrote none.
-    pub fn add(&mut self, number: u64, report: Result<Value, String>) {
+    pub(crate) fn add(&mut self, number: u64, report: Result<Value, String>) {
         self.seeds += 1;
         let report = match report {
             Ok(report) => report,
@@ -67,19 +67,19 @@ impl Totals {
         }
     }
 
-    pub fn print_progress(&self, elapsed: Duration) {
+    pub(crate) fn print_progress(&self, elapsed: Duration) {
         if self.seeds.is_multiple_of(SEEDS_PER_PROGRESS_LINE) {
             let failed = self.failures.len();
             eprintln!("{} seeds, {failed} failed, {:.0} s", self.seeds, elapsed.as_secs_f64());
         }
     }
 
-    pub const fn seeds(&self) -> u64 {
+    pub(crate) const fn seeds(&self) -> u64 {
         self.seeds
     }
 
     /// Fails if a seed failed, if nothing was checked, or if a long run had too few kinds of faults or operator responses.
-    pub fn verdict(&self) -> anyhow::Result<()> {
+    pub(crate) fn verdict(&self) -> anyhow::Result<()> {
         if !self.failures.is_empty() {
             bail!("seeds failed: {}; replay each with the command printed above", self.failures.len());
         }
@@ -98,7 +98,7 @@ impl Totals {
     }
 
     /// The table that a run prints; `TESTING.md` summarizes it.
-    pub fn render(&self, elapsed: Duration) -> String {
+    pub(crate) fn render(&self, elapsed: Duration) -> String {
         let mut out = String::from("| figure | value |\n|---|---|\n");
         let minutes = elapsed.as_secs_f64() / 60.0;
         let _ = writeln!(out, "| seeds | {} |", self.seeds);

@@ -11,7 +11,7 @@ const MANUAL_DIRS: [&str; 6] =
 /// The tests in this folder name pages that do not exist.
 const EXEMPT: &str = "xtask/src/tidy/";
 
-pub fn check(files: &[String]) -> Vec<String> {
+pub(crate) fn check(files: &[String]) -> Vec<String> {
     let read = |file: &str| std::fs::read_to_string(tools::root().join(file)).ok();
     let mut broken = Vec::new();
     for file in files.iter().filter(|file| !file.starts_with(EXEMPT)) {

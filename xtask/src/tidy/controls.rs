@@ -7,9 +7,9 @@ use cargo_metadata::{DependencyKind, MetadataCommand, Package};
 
 use crate::tools;
 
-pub const FEATURE: &str = "positive-controls";
+pub(crate) const FEATURE: &str = "positive-controls";
 
-pub fn check() -> anyhow::Result<Vec<String>> {
+pub(crate) fn check() -> anyhow::Result<Vec<String>> {
     let metadata = MetadataCommand::new().manifest_path(tools::root().join("Cargo.toml")).no_deps().exec()?;
     let with_feature: BTreeSet<&str> = metadata
         .packages

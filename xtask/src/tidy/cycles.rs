@@ -27,7 +27,7 @@ const IGNORED: &[&str] = &["bin", "main"];
 /// For each module, the modules that it depends on, with the `file:line` of the first reference.
 type Graph<'a> = BTreeMap<&'a str, BTreeMap<&'a str, String>>;
 
-pub fn check(files: &[String]) -> anyhow::Result<Vec<String>> {
+pub(crate) fn check(files: &[String]) -> anyhow::Result<Vec<String>> {
     let mut violations = Vec::new();
     for name in CRATES {
         let src = format!("crates/{name}/src/");

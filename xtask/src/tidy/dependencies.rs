@@ -202,7 +202,7 @@ const RESTRICTED: &[(&str, &[&str])] = &[
 const PURE_CRATES: &[&str] = &["meta-types", "meta-core"];
 const IMPURE_DEPENDENCIES: &[&str] = &["tokio", "rand", "rustix", "libc", "reqwest", "axum", "tonic"];
 
-pub fn check() -> anyhow::Result<Vec<String>> {
+pub(crate) fn check() -> anyhow::Result<Vec<String>> {
     let metadata = MetadataCommand::new().manifest_path(tools::root().join("Cargo.toml")).no_deps().exec()?;
     Ok(metadata.packages.iter().flat_map(|package| violations_of(package, &metadata)).collect())
 }

@@ -4,7 +4,7 @@
 
 use crate::tools;
 
-pub fn check(files: &[String]) -> anyhow::Result<Vec<String>> {
+pub(crate) fn check(files: &[String]) -> anyhow::Result<Vec<String>> {
     let read = |file: &str| std::fs::read_to_string(tools::root().join(file));
     let mut violations = Vec::new();
     for file in files.iter().filter(|file| file.ends_with(".rs")) {

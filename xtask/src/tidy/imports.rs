@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 /// Keywords that are followed by the name of the item that they declare.
 const ITEM_KEYWORDS: &[&str] = &["const", "enum", "fn", "mod", "static", "struct", "trait", "type"];
 
-pub struct Path<'a> {
+pub(crate) struct Path<'a> {
     /// The segments, relative to the crate root. A glob ends in `*`.
     pub segments: Vec<&'a str>,
     /// The name that the path binds, if it is part of a `use` declaration.
@@ -16,7 +16,7 @@ pub struct Path<'a> {
 }
 
 #[derive(Default)]
-pub struct Source<'a> {
+pub(crate) struct Source<'a> {
     /// The file name, relative to `src/`.
     pub file: &'a str,
     /// The module that the file defines; empty for the crate root.
@@ -32,7 +32,7 @@ pub struct Source<'a> {
 }
 
 impl<'a> Source<'a> {
-    pub fn parse(file: &'a str, text: &'a str) -> Self {
+    pub(crate) fn parse(file: &'a str, text: &'a str) -> Self {
         let mut module: Vec<_> = file.trim_end_matches(".rs").split('/').collect();
         if module == ["lib"] || module.last() == Some(&"mod") {
             module.pop();

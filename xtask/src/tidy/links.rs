@@ -6,24 +6,24 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 
 /// How to find the links and the anchors in one kind of file.
-pub struct Syntax {
+pub(crate) struct Syntax {
     extension: &'static str,
     links: fn(&str) -> Vec<&str>,
     anchors: fn(&str) -> BTreeSet<String>,
 }
 
 /// Markdown, as GitHub renders it.
-pub const MARKDOWN: Syntax = Syntax { extension: "md", links, anchors };
+pub(crate) const MARKDOWN: Syntax = Syntax { extension: "md", links, anchors };
 
 /// HTML, as mdBook writes it.
-pub const HTML: Syntax = Syntax {
+pub(crate) const HTML: Syntax = Syntax {
     extension: "html",
     links: |text| attributes(text, " href=\"").chain(attributes(text, " src=\"")).collect(),
     anchors: |text| attributes(text, " id=\"").map(str::to_owned).collect(),
 };
 
 /// Returns one line for each link that is broken or leaves `root`. `files` are relative to `root`.
-pub fn check(root: &Path, files: &[String], syntax: &Syntax) -> anyhow::Result<Vec<String>> {
+pub(crate) fn check(root: &Path, files: &[String], syntax: &Syntax) -> anyhow::Result<Vec<String>> {
     let root = root.canonicalize()?;
     let mut anchor_cache: BTreeMap<PathBuf, BTreeSet<String>> = BTreeMap::new();
     let mut broken = Vec::new();
@@ -63,13 +63,13 @@ fn prose(text: &str) -> impl Iterator<Item = &str> {
     text.split("\n```").step_by(2).flat_map(str::lines)
 }
 
-pub fn links(text: &str) -> Vec<&str> {
+pub(crate) fn links(text: &str) -> Vec<&str> {
     let targets = prose(text).flat_map(|line| line.split("](").skip(1));
     targets.filter_map(|rest| Some(rest.split_once(')')?.0)).collect()
 }
 
 /// Returns the anchors of Markdown headings, as GitHub derives them.
-pub fn anchors(text: &str) -> BTreeSet<String> {
+pub(crate) fn anchors(text: &str) -> BTreeSet<String> {
     let anchor = |heading: &str| {
         let title = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
         title.chars().filter(|c| c.is_alphanumeric() || ['-', '_'].contains(c)).collect()

@@ -26,7 +26,7 @@ struct Page<'a> {
     text: String,
 }
 
-pub fn check(files: &[String]) -> anyhow::Result<Vec<String>> {
+pub(crate) fn check(files: &[String]) -> anyhow::Result<Vec<String>> {
     let docs = tools::root().join("docs");
     let mut pages = Vec::new();
     for path in files.iter().filter_map(|file| file.strip_prefix("docs/")) {

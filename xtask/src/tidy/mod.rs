@@ -1,12 +1,12 @@
 //! Implements `cargo xtask tidy`, which checks conventions that the compiler cannot. Each check returns its violations.
 
 mod addresses; // References to the manual resolve.
-pub mod controls; // No shipped build contains the injected bugs.
+pub(crate) mod controls; // No shipped build contains the injected bugs.
 mod cycles;
 mod dependencies;
 mod doctests;
 mod imports;
-pub mod links;
+pub(crate) mod links;
 mod manual;
 mod named_tests; // The tests in raft-tests/regressions.toml exist.
 mod reasons; // CONTRIBUTING.md justifies each external dependency.
@@ -16,7 +16,7 @@ use anyhow::bail;
 
 use crate::tools;
 
-pub fn run() -> anyhow::Result<()> {
+pub(crate) fn run() -> anyhow::Result<()> {
     let mut violations = dependencies::check()?;
     violations.extend(reasons::check()?);
     violations.extend(controls::check()?);
@@ -38,7 +38,7 @@ pub fn run() -> anyhow::Result<()> {
 }
 
 /// Returns the tracked files and the untracked ones that git does not ignore, relative to the workspace's root.
-pub fn files() -> anyhow::Result<Vec<String>> {
+pub(crate) fn files() -> anyhow::Result<Vec<String>> {
     let args = ["ls-files", "--cached", "--others", "--exclude-standard"];
     let listed = tools::output(&mut tools::program("git", &args))?;
     let exists = |file: &&str| tools::root().join(file).is_file();

@@ -6,7 +6,7 @@ use crate::tools;
 
 const TEST_LIST: &str = "raft-tests/regressions.toml";
 
-pub fn check() -> anyhow::Result<Vec<String>> {
+pub(crate) fn check() -> anyhow::Result<Vec<String>> {
     let read = |file: &str| std::fs::read_to_string(tools::root().join(file));
     missing(&read(TEST_LIST).context(TEST_LIST)?, |file| read(file).ok())
 }

@@ -4,7 +4,7 @@ use anyhow::Context as _;
 
 use crate::tools;
 
-pub fn check() -> anyhow::Result<Vec<String>> {
+pub(crate) fn check() -> anyhow::Result<Vec<String>> {
     let read =
         |file: &str| std::fs::read_to_string(tools::root().join(file)).with_context(|| file.to_owned());
     let manifest: toml::Table = toml::from_str(&read("Cargo.toml")?)?;

@@ -12,7 +12,7 @@ const LEFTOVERS: &[&str] =
 /// A `let` that ends like this holds a `watch::Ref`, unless it copies the value out with `= *`.
 const HELD_BORROWS: &[&str] = &[".borrow();", ".borrow_and_update();"];
 
-pub fn check(files: &[String]) -> anyhow::Result<Vec<String>> {
+pub(crate) fn check(files: &[String]) -> anyhow::Result<Vec<String>> {
     let mut violations = Vec::new();
     for file in files {
         let Ok(text) = std::fs::read_to_string(tools::root().join(file)) else { continue };

@@ -20,7 +20,7 @@ const KEYS_PER_PAGE: i64 = 50_000;
 const LEASE_SECONDS: u32 = 15;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum BackgroundOp {
+pub(crate) enum BackgroundOp {
     /// Read every key.
     Read,
     /// Compact all history.
@@ -36,7 +36,7 @@ pub enum BackgroundOp {
 impl BackgroundOp {
     /// Does the unmeasured setup, and returns the earliest time at which the operation could complete. Only `Expire` has
     /// a setup: it grants the leases and waits until the first one is due. It can complete once the last one is due.
-    pub async fn prepare(self, options: &Arc<Options>, clients: &[Client]) -> Result<Instant> {
+    pub(crate) async fn prepare(self, options: &Arc<Options>, clients: &[Client]) -> Result<Instant> {
         if self != Self::Expire {
             return Ok(Instant::now());
         }
@@ -47,7 +47,7 @@ impl BackgroundOp {
     }
 
     /// Runs the operation on its own thread and connection, so that its large responses do not delay the measured clients.
-    pub async fn run(self, options: &Arc<Options>) -> Result<()> {
+    pub(crate) async fn run(self, options: &Arc<Options>) -> Result<()> {
         let (sender, result) = oneshot::channel();
         let options = options.clone();
         std::thread::spawn(move || {
@@ -94,7 +94,7 @@ async fn read_all_keys(options: &Options, mut client: Client) -> Result<()> {
 
 /// The measurement window: the whole run, or only the time of a background operation. Holds one of the states below.
 #[derive(Debug)]
-pub struct Window(AtomicU8);
+pub(crate) struct Window(AtomicU8);
 
 const BEFORE: u8 = 0;
 const DURING: u8 = 1;
@@ -102,23 +102,23 @@ const AFTER: u8 = 2;
 
 impl Window {
     /// The window starts open unless there is a background operation.
-    pub fn new(operation: Option<BackgroundOp>) -> Self {
+    pub(crate) fn new(operation: Option<BackgroundOp>) -> Self {
         Self(AtomicU8::new(if operation.is_some() { BEFORE } else { DURING }))
     }
 
-    pub fn begin(&self) {
+    pub(crate) fn begin(&self) {
         self.0.store(DURING, Ordering::Relaxed);
     }
 
-    pub fn end(&self) {
+    pub(crate) fn end(&self) {
         self.0.store(AFTER, Ordering::Relaxed);
     }
 
-    pub fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         self.0.load(Ordering::Relaxed) == DURING
     }
 
-    pub fn is_over(&self) -> bool {
+    pub(crate) fn is_over(&self) -> bool {
         self.0.load(Ordering::Relaxed) == AFTER
     }
 }

@@ -19,7 +19,7 @@ use crate::options::Options;
 const TIMEOUT: Duration = Duration::from_secs(60); // For connecting, and for each request.
 
 #[derive(Clone)]
-pub struct Client {
+pub(crate) struct Client {
     pub kv: KvClient<Channel>,
     pub lease: LeaseClient<Channel>,
     pub maintenance: MaintenanceClient<Channel>,
@@ -27,7 +27,7 @@ pub struct Client {
 
 impl Client {
     /// Opens the connection with this number. Connections are assigned to the endpoints round-robin.
-    pub async fn connect(options: &Options, number: u32) -> Result<Self> {
+    pub(crate) async fn connect(options: &Options, number: u32) -> Result<Self> {
         let channel = open(options, endpoint(options, number)?.timeout(TIMEOUT)).await;
         let channel = channel.with_context(|| format!("connecting to {:?}", options.endpoints))?;
         Ok(Self {
@@ -39,7 +39,7 @@ impl Client {
 }
 
 /// Opens `--connections` connections, or one per client if there are fewer clients.
-pub async fn connect(options: &Options) -> Result<Vec<Client>> {
+pub(crate) async fn connect(options: &Options) -> Result<Vec<Client>> {
     let mut clients = Vec::new();
     for number in 0..options.connections.min(options.clients) {
         clients.push(Client::connect(options, number).await?);
@@ -48,7 +48,7 @@ pub async fn connect(options: &Options) -> Result<Vec<Client>> {
 }
 
 /// Like [`connect`], but without a request timeout, because watch streams stay open.
-pub async fn connect_watches(options: &Options) -> Result<Vec<WatchClient<Channel>>> {
+pub(crate) async fn connect_watches(options: &Options) -> Result<Vec<WatchClient<Channel>>> {
     let mut clients = Vec::new();
     for number in 0..options.connections.min(options.clients) {
         clients.push(WatchClient::new(open(options, endpoint(options, number)?).await?));
@@ -56,7 +56,7 @@ pub async fn connect_watches(options: &Options) -> Result<Vec<WatchClient<Channe
     Ok(clients)
 }
 
-pub async fn open(options: &Options, endpoint: Endpoint) -> Result<Channel> {
+pub(crate) async fn open(options: &Options, endpoint: Endpoint) -> Result<Channel> {
     let Some(dir) = &options.tls else { return Ok(endpoint.connect().await?) };
     let mut files = TlsOptions::default();
     [files.ca, files.cert, files.key] =
@@ -64,17 +64,17 @@ pub async fn open(options: &Options, endpoint: Endpoint) -> Result<Channel> {
     Ok(endpoint.connect_with_connector(TlsDialer::new(Tls::load(files)?.connector())).await?)
 }
 
-pub fn endpoint(options: &Options, number: u32) -> Result<Endpoint> {
+pub(crate) fn endpoint(options: &Options, number: u32) -> Result<Endpoint> {
     let endpoint = &options.endpoints[number as usize % options.endpoints.len()];
     let endpoint = Endpoint::from_shared(format!("http://{endpoint}"))
         .with_context(|| format!("{endpoint} is not HOST:PORT"))?;
     Ok(endpoint.connect_timeout(TIMEOUT).tcp_nodelay(true))
 }
 
-pub fn describe(status: &Status) -> String {
+pub(crate) fn describe(status: &Status) -> String {
     format!("{:?}: {}", status.code(), status.message())
 }
 
-pub fn put(key: Bytes, value: Bytes) -> PutRequest {
+pub(crate) fn put(key: Bytes, value: Bytes) -> PutRequest {
     PutRequest { key, value, ..PutRequest::default() }
 }

@@ -16,7 +16,7 @@ use crate::requests::txn_op;
 const PUTS_PER_TXN: u32 = 100; // etcd's limit is 128.
 const TXNS_IN_FLIGHT: usize = 8;
 
-pub async fn run(options: &Arc<Options>, clients: &[Client]) -> Result<()> {
+pub(crate) async fn run(options: &Arc<Options>, clients: &[Client]) -> Result<()> {
     let batches = options.keys.div_ceil(PUTS_PER_TXN);
     let next_batch = Arc::new(AtomicU32::new(0));
     let mut tasks = JoinSet::new();

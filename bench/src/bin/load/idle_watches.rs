@@ -11,7 +11,7 @@ use crate::metrics::{Outcomes, Usage, report};
 use crate::options::Options;
 
 /// Spreads the watches evenly over `--clients` gRPC streams, and keeps them open for `--seconds`.
-pub async fn run(options: &Options) -> Result<Value> {
+pub(crate) async fn run(options: &Options) -> Result<Value> {
     let (clients, before) = (connect_watches(options).await?, Usage::sample(&options.pids));
     let mut streams = Vec::new();
     for number in 0..options.clients {

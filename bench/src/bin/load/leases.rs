@@ -16,13 +16,17 @@ const GRANTS_IN_FLIGHT: u32 = 64;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The times at which the first grant started and the last one completed.
-pub struct GrantPeriod {
+pub(crate) struct GrantPeriod {
     pub first: Instant,
     pub last: Instant,
 }
 
 /// Grants `--leases` leases with a TTL of `ttl_seconds`, and attaches a key to each.
-pub async fn grant(options: &Arc<Options>, clients: &[Client], ttl_seconds: u32) -> Result<GrantPeriod> {
+pub(crate) async fn grant(
+    options: &Arc<Options>,
+    clients: &[Client],
+    ttl_seconds: u32,
+) -> Result<GrantPeriod> {
     let first = Instant::now();
     let next_lease = Arc::new(AtomicU32::new(0));
     let mut tasks = JoinSet::new();
@@ -48,7 +52,7 @@ pub async fn grant(options: &Arc<Options>, clients: &[Client], ttl_seconds: u32)
     Ok(GrantPeriod { first, last: Instant::now() })
 }
 
-pub async fn wait_until_expired(mut client: Client) -> Result<()> {
+pub(crate) async fn wait_until_expired(mut client: Client) -> Result<()> {
     let (key, range_end) = (Bytes::from_static(b"leased/"), Bytes::from_static(b"leased0")); // The prefix.
     let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
     while client.kv.range(request.clone()).await?.into_inner().count > 0 {

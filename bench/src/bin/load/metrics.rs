@@ -9,20 +9,20 @@ use serde_json::{Value, json};
 use crate::options::Options;
 
 #[derive(Debug, Default)]
-pub struct Outcomes {
+pub(crate) struct Outcomes {
     pub latencies: Latencies, // Of successful operations only.
     pub errors: BTreeMap<String, u64>,
 }
 
 impl Outcomes {
-    pub fn add(&mut self, began_at: Instant, result: Result<(), String>) {
+    pub(crate) fn add(&mut self, began_at: Instant, result: Result<(), String>) {
         match result {
             Ok(()) => self.latencies.push(began_at.elapsed()),
             Err(error) => *self.errors.entry(error).or_default() += 1,
         }
     }
 
-    pub fn merge(&mut self, other: Self) {
+    pub(crate) fn merge(&mut self, other: Self) {
         self.latencies.extend(other.latencies);
         for (error, count) in other.errors {
             *self.errors.entry(error).or_default() += count;
@@ -31,7 +31,7 @@ impl Outcomes {
 }
 
 /// A sample of the cumulative CPU and disk counters.
-pub struct Usage {
+pub(crate) struct Usage {
     sampled_at: Instant,
     server_cpu: Duration,
     /// The user CPU time of the servers and of this process.
@@ -42,7 +42,7 @@ pub struct Usage {
 }
 
 impl Usage {
-    pub fn sample(pids: &[u32]) -> Self {
+    pub(crate) fn sample(pids: &[u32]) -> Self {
         let [machine_user_cpu, machine_steal] = measurements::machine_cpu();
         Self {
             sampled_at: Instant::now(),
@@ -57,7 +57,7 @@ impl Usage {
 
 /// Returns the JSON report. `cpu_us` and `written_bytes` are per operation, and `written_bytes` covers all disks of the machine.
 /// `foreign_percent` is the CPU share of unrelated processes and of steal time. Above a few percent, the results are unreliable.
-pub fn report(options: &Options, outcomes: &Outcomes, before: &Usage, after: &Usage) -> Value {
+pub(crate) fn report(options: &Options, outcomes: &Outcomes, before: &Usage, after: &Usage) -> Value {
     let count = outcomes.latencies.count();
     let elapsed = after.sampled_at - before.sampled_at;
     let cores = std::thread::available_parallelism().map_or(1, usize::from);

@@ -7,7 +7,7 @@ use crate::background::BackgroundOp;
 /// Generates load on any server with etcd's v3 API. Prints throughput, latency and the servers' resource usage as JSON.
 #[derive(Debug, Clone, Parser)]
 #[command(name = "load")]
-pub struct Options {
+pub(crate) struct Options {
     /// The workload that each client runs.
     #[arg(value_enum, value_name = "WORK")]
     pub workload: Workload,
@@ -60,7 +60,7 @@ pub struct Options {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Workload {
+pub(crate) enum Workload {
     /// Writes a random key.
     Put,
     /// Writes random keys with a deadline of 2 s. With `--rate`, it does not wait for responses, and retries failed puts.
@@ -87,7 +87,7 @@ pub enum Workload {
 
 impl Options {
     /// Returns the key with this number. All keys have the same length.
-    pub fn key(&self, number: u32) -> bytes::Bytes {
+    pub(crate) fn key(&self, number: u32) -> bytes::Bytes {
         format!("load/{number:011}").into()
     }
 }

@@ -29,7 +29,7 @@ const MIN_WINDOW: Duration = Duration::from_secs(3);
 const LEASE_SECONDS: i64 = 60; // Outlasts any single operation.
 
 /// Runs `options.clients` workers, which share the connections in `clients`, and returns the report.
-pub async fn run(options: &Arc<Options>, clients: &[Client]) -> Result<Value> {
+pub(crate) async fn run(options: &Arc<Options>, clients: &[Client]) -> Result<Value> {
     let measure_from = Instant::now() + UNMEASURED_WARM_UP;
     let end = measure_from + Duration::from_secs(options.seconds.into());
     let window = Arc::new(Window::new(options.background_op));
@@ -196,6 +196,6 @@ impl Worker {
     }
 }
 
-pub fn txn_op(request: Request) -> RequestOp {
+pub(crate) fn txn_op(request: Request) -> RequestOp {
     RequestOp { request: Some(request) }
 }

@@ -31,7 +31,7 @@ struct SendTimes {
 
 /// Opens `--clients` watch streams, sends the puts through `clients`, and waits until each stream has received every event. A
 /// missing event is an error. The report also has the latency of the puts.
-pub async fn run(options: &Arc<Options>, clients: &[Client]) -> Result<Value> {
+pub(crate) async fn run(options: &Arc<Options>, clients: &[Client]) -> Result<Value> {
     let rate = options.rate.unwrap_or(DEFAULT_PUTS_PER_SECOND);
     let warm_up_puts = (UNMEASURED_WARM_UP.as_secs_f64() * f64::from(rate)) as usize;
     let puts = warm_up_puts + (rate * options.seconds) as usize;

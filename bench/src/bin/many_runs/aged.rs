@@ -36,7 +36,7 @@ const SUBMISSIONS: usize = 5_000;
 const REATTACHMENT: &str = "reattachment of a node, ms";
 
 /// `release_bin` is the directory of the latest release's binaries, and `bin` that of this build's.
-pub async fn measure(release_bin: &Path, bin: &Path, finished: usize, rounds: usize) -> Result<()> {
+pub(crate) async fn measure(release_bin: &Path, bin: &Path, finished: usize, rounds: usize) -> Result<()> {
     let mut new = Setup::start(bin, None).await?;
     let new_metrics = measure_operations(&mut new, release_bin, bin, None, rounds).await?;
     let mut aged = Setup::start(bin, Some(finished)).await?;

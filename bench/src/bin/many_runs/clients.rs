@@ -17,15 +17,15 @@ use tls_kit::Connector;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
-pub const CLIENTS: usize = 64;
+pub(crate) const CLIENTS: usize = 64;
 
-pub struct Throughput {
+pub(crate) struct Throughput {
     pub per_second: f64,
     pub p99_ms: f64,
 }
 
 /// Sends `count` numbered requests in total, shared among the clients.
-pub async fn measure<C>(
+pub(crate) async fn measure<C>(
     clients: &mut [C],
     count: usize,
     request: impl AsyncFn(&mut C, usize) -> Result<()>,
@@ -44,14 +44,14 @@ pub async fn measure<C>(
     Ok(Throughput { per_second, p99_ms: latencies.take().percentile(99).as_secs_f64() * 1e3 })
 }
 
-pub struct Client {
+pub(crate) struct Client {
     connection: SendRequest<Full<Bytes>>,
     headers: HeaderMap,
 }
 
 impl Client {
     /// Opens [`CLIENTS`] connections, round-robin over `addresses`. Every request will carry `headers`.
-    pub async fn connect_all(
+    pub(crate) async fn connect_all(
         addresses: &[String],
         tls: Option<&Connector>,
         headers: &HeaderMap,
@@ -74,7 +74,7 @@ impl Client {
         Ok(clients)
     }
 
-    pub async fn send(&mut self, method: Method, path: &str, body: String) -> Result<()> {
+    pub(crate) async fn send(&mut self, method: Method, path: &str, body: String) -> Result<()> {
         let mut request = Request::builder().method(method).uri(path).body(Full::from(body))?;
         request.headers_mut().clone_from(&self.headers);
         self.connection.ready().await?;

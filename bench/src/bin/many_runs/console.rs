@@ -20,7 +20,7 @@ use crate::report;
 const SOURCE_NODE: &str = "jobmaster-1";
 const REQUESTS_PER_PAGE: usize = 50;
 
-pub async fn measure(bin: &Path, total_runs: usize) -> Result<()> {
+pub(crate) async fn measure(bin: &Path, total_runs: usize) -> Result<()> {
     let mut target = Target::start(bin).await?;
     target.labelled = true; // Each run gets a label such as `team=a`, for the page that filters by label.
     target.run_all(0..REAL_RUNS).await?;

@@ -18,9 +18,9 @@ use records::record::Run;
 use crate::load::{TRIGGER, Target};
 use crate::report;
 
-pub const REAL_RUNS: usize = 2_000;
+pub(crate) const REAL_RUNS: usize = 2_000;
 /// Lets allocators return free memory, and background work end.
-pub const SETTLE: Duration = Duration::from_secs(15);
+pub(crate) const SETTLE: Duration = Duration::from_secs(15);
 const REQUESTS: usize = 100;
 const CONCURRENT_TXNS: usize = 8;
 const LISTINGS: [&str; 2] =
@@ -33,7 +33,7 @@ struct Template {
 }
 
 /// Reports the metrics at `finished` runs, with those at 2,000 as the baseline.
-pub async fn measure(bin: &Path, finished: usize) -> Result<()> {
+pub(crate) async fn measure(bin: &Path, finished: usize) -> Result<()> {
     let mut target = Target::start(bin).await?;
     target.labelled = true; // Gives each run a `team` label.
     target.run_all(0..REAL_RUNS).await?;
@@ -49,7 +49,7 @@ pub async fn measure(bin: &Path, finished: usize) -> Result<()> {
 }
 
 /// Copies the real runs until the store has about `finished` runs, and returns the exact total.
-pub async fn copy_runs(target: &Target, kv: &EtcdKv, finished: usize) -> Result<usize> {
+pub(crate) async fn copy_runs(target: &Target, kv: &EtcdKv, finished: usize) -> Result<usize> {
     let templates = templates(kv).await?;
     let keys = templates.iter().flat_map(|template| &template.keys);
     let bytes: usize = keys.clone().map(|kv| kv.key.len() + kv.value.len()).sum();
@@ -107,7 +107,7 @@ fn last_segment(kv: &KeyValue) -> String {
 }
 
 /// Returns the job id that [`copy_runs`] gives to a copy of a real job: `copy` replaces the first 8 hex digits.
-pub fn id_of_copy(job: &str, copy: usize) -> String {
+pub(crate) fn id_of_copy(job: &str, copy: usize) -> String {
     format!("{copy:08x}{}", &job[8..])
 }
 

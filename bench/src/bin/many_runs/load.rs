@@ -9,14 +9,14 @@ use serde_json::{Value, json};
 use testkit::cluster::{Cluster, ClusterOptions};
 use testkit::rest::Rest;
 
-pub const CLIENTS: usize = 16;
+pub(crate) const CLIENTS: usize = 16;
 /// The program that jobs run instead of `java`.
-pub const NO_OP: &str = "/bin/true";
+pub(crate) const NO_OP: &str = "/bin/true";
 /// The prefix of every trigger id, which is the client's name for a run.
-pub const TRIGGER: &str = "run-0000-";
+pub(crate) const TRIGGER: &str = "run-0000-";
 
 /// The cluster under test, with an uploaded JAR.
-pub struct Target {
+pub(crate) struct Target {
     pub cluster: Cluster,
     pub rest: Rest,
     pub jar: String,
@@ -26,13 +26,13 @@ pub struct Target {
 
 impl Target {
     /// Starts three replicas, two dispatchers, and two nodes that can each run two jobs at a time.
-    pub async fn start(bin: &Path) -> Result<Self> {
+    pub(crate) async fn start(bin: &Path) -> Result<Self> {
         let options = Self::options().unsecured("the figures are compared with those of unsecured peers");
         Self::on(Cluster::start_from(bin, &options)).await
     }
 
     /// Like [`Self::start`], with TLS, permissions and the sandbox.
-    pub async fn start_secured(bin: &Path) -> Result<Self> {
+    pub(crate) async fn start_secured(bin: &Path) -> Result<Self> {
         Self::on(Cluster::start_from(bin, &Self::options())).await
     }
 
@@ -41,7 +41,7 @@ impl Target {
     }
 
     /// Runs the `metactl` in `bin` as the admin of a secured cluster, and returns its output.
-    pub async fn metactl(&self, bin: &Path, command: &str) -> Result<String> {
+    pub(crate) async fn metactl(&self, bin: &Path, command: &str) -> Result<String> {
         let mut metactl = tokio::process::Command::new(bin.join("metactl"));
         let output =
             metactl.arg("--context").arg(self.cluster.context()).args(command.split(' ')).output().await?;
@@ -50,7 +50,7 @@ impl Target {
     }
 
     /// Wraps a cluster that is already running, and uploads the JAR to it.
-    pub async fn on(cluster: Cluster) -> Result<Self> {
+    pub(crate) async fn on(cluster: Cluster) -> Result<Self> {
         let rest = cluster.rest(0);
         let jar = rest
             .upload("hello.jar", std::fs::read(testkit::binaries::root().join("examples/hello.jar"))?)
@@ -59,7 +59,7 @@ impl Target {
     }
 
     /// Submits one run and waits until it has completed, which means that it has created its job. The job may still be running.
-    pub async fn run(&self, number: usize) -> Result<()> {
+    pub(crate) async fn run(&self, number: usize) -> Result<()> {
         let trigger = format!("{TRIGGER}{number}");
         let mut request = json!({ "jarId": self.jar, "triggerId": trigger });
         if self.labelled {
@@ -69,7 +69,11 @@ impl Target {
     }
 
     /// Waits until a run has completed, given the status and the body of its submission's response.
-    pub async fn until_completed(&self, trigger: &str, (mut status, mut body): (u16, Value)) -> Result<()> {
+    pub(crate) async fn until_completed(
+        &self,
+        trigger: &str,
+        (mut status, mut body): (u16, Value),
+    ) -> Result<()> {
         while status == 200 && body["status"]["id"] != "COMPLETED" {
             (status, body) = self.rest.get(&format!("/run-async/{trigger}?wait=10s")).await?;
         }
@@ -78,11 +82,11 @@ impl Target {
     }
 
     /// Completes the numbered runs as fast as the cluster allows.
-    pub async fn run_all(&self, numbers: Range<usize>) -> Result<()> {
+    pub(crate) async fn run_all(&self, numbers: Range<usize>) -> Result<()> {
         stream::iter(numbers).map(Ok).try_for_each_concurrent(CLIENTS, |number| self.run(number)).await
     }
 
-    pub fn pids(&self, role: &str) -> Vec<u32> {
+    pub(crate) fn pids(&self, role: &str) -> Vec<u32> {
         self.cluster.pids.iter().filter(|(name, _)| name.starts_with(role)).map(|(_, pid)| *pid).collect()
     }
 }

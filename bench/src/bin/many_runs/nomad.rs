@@ -26,7 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 const ISOLATED_ENV: &str = "MANY_RUNS_ISOLATED";
 
 /// Repeats the comparison `rounds` times. For each baseline, reports the round with the median ratio.
-pub async fn measure(bin: &Path, rounds: usize) -> Result<()> {
+pub(crate) async fn measure(bin: &Path, rounds: usize) -> Result<()> {
     let jar = testkit::binaries::root().join("examples/hello.jar"); // With the argument "0", it exits at once.
     let has_nomad = is_installed().await;
     let mut rates = Vec::new();
@@ -48,7 +48,7 @@ pub async fn measure(bin: &Path, rounds: usize) -> Result<()> {
     Ok(())
 }
 
-pub async fn is_installed() -> bool {
+pub(crate) async fn is_installed() -> bool {
     let is_installed = Command::new("nomad").arg("version").output().await.is_ok();
     if !is_installed {
         eprintln!("skipped the comparison with Nomad: put nomad on PATH");
@@ -56,13 +56,13 @@ pub async fn is_installed() -> bool {
     is_installed
 }
 
-pub fn is_isolated() -> bool {
+pub(crate) fn is_isolated() -> bool {
     std::env::var_os(ISOLATED_ENV).is_some()
 }
 
 /// Reruns this program for the benchmark `part` in a new network namespace, and prints its table without the two header
 /// lines. `released_bin` and `bin` are the directories with the binaries of the latest release and of this build.
-pub async fn isolate(part: &str, released_bin: &Path, bin: &Path, rounds: usize) -> Result<()> {
+pub(crate) async fn isolate(part: &str, released_bin: &Path, bin: &Path, rounds: usize) -> Result<()> {
     let mut unshare = Command::new("unshare");
     unshare
         .args(["--net", "sh", "-c", r#"ip link set lo up && exec "$@""#, "sh"])
@@ -133,19 +133,19 @@ async fn time_nomad(jar: &Path) -> Result<Duration> {
 
 /// Whether a dispatch has an idempotency token, which is Nomad's counterpart of a trigger id.
 #[derive(Clone, Copy)]
-pub enum Token {
+pub(crate) enum Token {
     Without,
     Unique,
 }
 
-pub struct Rates {
+pub(crate) struct Rates {
     pub dispatches: Throughput,
     pub queries_per_second: f64,
 }
 
 /// Dispatches a parameterized job on three new servers without clients, TLS or ACLs, and queries the dispatched jobs. The
 /// numbers of requests are those of the benchmark `submissions`.
-pub async fn measure_servers(token: Token) -> Result<Rates> {
+pub(crate) async fn measure_servers(token: Token) -> Result<Rates> {
     let (mut servers, mut addresses) = (Vec::new(), Vec::new());
     for port in [4646, 4656, 4666] {
         let join = json!({ "retry_join": ["127.0.0.1:4648"], "retry_interval": "1s" });

@@ -48,7 +48,7 @@ struct Simulation {
     planning_time: Duration,
 }
 
-pub fn measure() -> Result<()> {
+pub(crate) fn measure() -> Result<()> {
     let (small, large) = (micros_per_run(10, 500)?, micros_per_run(1_000, 50_000)?);
     report("placing one run, µs: 10 nodes and 500 waiting runs; 1,000 and 50,000", small, large, "at most 3");
     Ok(())

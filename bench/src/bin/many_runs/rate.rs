@@ -21,7 +21,7 @@ struct Measurement {
 }
 
 /// Measures the binaries in `released` and in `bin` (this build) once per round. Reports the round with the median ratio.
-pub async fn measure(released: &Path, bin: &Path, rounds: usize) -> Result<()> {
+pub(crate) async fn measure(released: &Path, bin: &Path, rounds: usize) -> Result<()> {
     let mut pairs = Vec::new();
     for _ in 0..rounds.max(1) {
         let (old, new) = (measure_build(released).await?, measure_build(bin).await?);

@@ -19,7 +19,7 @@ const IDLE_SCHEDULES: usize = 10_000;
 const ADMISSIONS: usize = 1_000;
 const IDLE_TIME: Duration = Duration::from_secs(20);
 
-pub async fn measure(bin_dir: &Path, rounds: usize) -> Result<()> {
+pub(crate) async fn measure(bin_dir: &Path, rounds: usize) -> Result<()> {
     let mut rates = Vec::new();
     for _ in 0..rounds.max(1) {
         let (submitted, scheduled) = (submission_rate(bin_dir).await?, schedule_rate(bin_dir).await?);

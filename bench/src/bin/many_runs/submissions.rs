@@ -22,10 +22,10 @@ use crate::load::{TRIGGER, Target};
 use crate::nomad::{self, Token};
 use crate::report_median;
 
-pub const WARM_UP: usize = 500;
-pub const SUBMISSIONS: usize = 10_000;
-pub const QUERIES: usize = 20_000;
-pub const QUERIED_RUNS: usize = 100;
+pub(crate) const WARM_UP: usize = 500;
+pub(crate) const SUBMISSIONS: usize = 10_000;
+pub(crate) const QUERIES: usize = 20_000;
+pub(crate) const QUERIED_RUNS: usize = 100;
 const CHANNELS_PER_REPLICA: usize = 3;
 
 /// The results of one build in one repetition.
@@ -39,7 +39,7 @@ struct Round {
 }
 
 /// `released` and `bin` are the directories of the latest release's binaries and of this build's.
-pub async fn measure(released: &Path, bin: &Path, rounds: usize) -> Result<()> {
+pub(crate) async fn measure(released: &Path, bin: &Path, rounds: usize) -> Result<()> {
     let mut pairs = Vec::new();
     let mut without_token = Vec::new();
     let mut with_token = Vec::new();
@@ -133,14 +133,14 @@ async fn measure_gets(target: &Target) -> Result<f64> {
 }
 
 /// A user who may submit for one team.
-pub struct TeamMember<'a> {
+pub(crate) struct TeamMember<'a> {
     target: &'a Target,
     tls: Connector,
     headers: HeaderMap,
 }
 
 impl<'a> TeamMember<'a> {
-    pub async fn create(target: &'a Target, bin: &Path) -> Result<Self> {
+    pub(crate) async fn create(target: &'a Target, bin: &Path) -> Result<Self> {
         let token = target.metactl(bin, "token create member --role viewer").await?;
         target.metactl(bin, "team create load").await?;
         target.metactl(bin, "team add load member --role submitter").await?;
@@ -153,7 +153,7 @@ impl<'a> TeamMember<'a> {
         Ok(Self { target, tls: connector_of(admin_dir, false), headers })
     }
 
-    pub async fn submit(&self, count: usize) -> Result<Throughput> {
+    pub(crate) async fn submit(&self, count: usize) -> Result<Throughput> {
         let mut clients =
             Client::connect_all(&self.target.cluster.dispatchers, Some(&self.tls), &self.headers).await?;
         let submit = async |client: &mut Client, _| {

@@ -38,7 +38,7 @@ struct Traffic {
     per_removal: f64,
 }
 
-pub async fn measure(bin: &Path) -> Result<()> {
+pub(crate) async fn measure(bin: &Path) -> Result<()> {
     let (few, many) = (measure_cluster(bin, 10).await?, measure_cluster(bin, 200).await?);
     let report_row = |cause: &str, metric: fn(&Traffic) -> f64, allowed_ratio| {
         let name = format!("store traffic to one node, bytes per {cause}: 10 and 200 nodes");

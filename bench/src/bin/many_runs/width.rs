@@ -27,7 +27,7 @@ const STEP_LIMIT: Duration = Duration::from_secs(600);
 /// The node and the attempt of each running job, by job id.
 type Running = BTreeMap<String, (String, String)>;
 
-pub async fn measure(bin: &Path, nodes: usize) -> Result<()> {
+pub(crate) async fn measure(bin: &Path, nodes: usize) -> Result<()> {
     // Three replicas and two dispatchers. The script replaces `java`.
     let options = ClusterOptions::new(3, 2, nodes).java("#!/bin/sh\n[ $1 = -version ] || exec sleep 86400\n");
     // A quarter more slots than jobs, so that the jobs of the killed nodes fit on the others.

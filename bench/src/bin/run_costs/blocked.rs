@@ -17,7 +17,7 @@ const SAMPLES: usize = 1000;
 const MAX_PROCESSES: usize = 200;
 
 /// Prints the latency of `/overview` without and with the jobs. Fails unless the blocked jobs still run at the end.
-pub async fn measure() -> Result<()> {
+pub(crate) async fn measure() -> Result<()> {
     let scratch = tempfile::tempdir()?;
     let jar = trial::build(scratch.path())?;
     let options = ClusterOptions::new(3, 2, 1) // Replicas, dispatchers, nodes.

@@ -16,7 +16,7 @@ use crate::trial;
 const ROUNDS: usize = 10;
 
 /// Uses three replicas and two dispatchers, with two nodes (`jobmasters`) or with dispatchers that run the jobs themselves.
-pub async fn measure() -> Result<()> {
+pub(crate) async fn measure() -> Result<()> {
     for (layout, jobmasters) in [("separate nodes", 2), ("dispatchers that host jobs", 0)] {
         let scratch = tempfile::tempdir()?;
         let jar = std::fs::read(trial::build(scratch.path())?)?;

@@ -17,7 +17,7 @@ const MAIN_START_TIMEOUT: Duration = Duration::from_secs(30);
 /// main() writes its own timestamp, so this interval does not affect the result.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-pub async fn measure() -> Result<()> {
+pub(crate) async fn measure() -> Result<()> {
     let scratch = tempfile::tempdir()?;
     let jar = trial::build(scratch.path())?;
     let cluster =
@@ -56,12 +56,12 @@ pub async fn measure() -> Result<()> {
     Ok(())
 }
 
-pub fn unix_time() -> Duration {
+pub(crate) fn unix_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default() // main() reads the same clock.
 }
 
 /// Waits until main() has written its timestamp to `file`, and returns it.
-pub async fn wait_for_timestamp(file: &Path) -> Result<Duration> {
+pub(crate) async fn wait_for_timestamp(file: &Path) -> Result<Duration> {
     let deadline = tokio::time::Instant::now() + MAIN_START_TIMEOUT;
     loop {
         if let Ok(text) = std::fs::read_to_string(file) {

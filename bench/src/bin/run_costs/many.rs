@@ -29,7 +29,7 @@ const IDLE_PERIOD: Duration = Duration::from_secs(30);
 /// The longest wait for the jobs to start, and for the cluster to become quiescent.
 const TIMEOUT: Duration = Duration::from_secs(300);
 
-pub async fn measure() -> Result<()> {
+pub(crate) async fn measure() -> Result<()> {
     let (replicas, dispatchers, nodes) = (3, 2, 1);
     let setup = JobCluster::start(replicas, dispatchers, nodes, |o| {
         o.unsecured("the figures are of the loopback default").set("node.slots", RUNNING_JOBS.to_string())
@@ -50,7 +50,7 @@ pub async fn measure() -> Result<()> {
     Ok(())
 }
 
-pub async fn submit_sleepers(rest: &Rest, jar: &str, numbers: std::ops::Range<usize>) -> Result<()> {
+pub(crate) async fn submit_sleepers(rest: &Rest, jar: &str, numbers: std::ops::Range<usize>) -> Result<()> {
     let started = Instant::now();
     let count = numbers.len();
     let mut clients = tokio::task::JoinSet::new();
@@ -73,7 +73,7 @@ pub async fn submit_sleepers(rest: &Rest, jar: &str, numbers: std::ops::Range<us
 }
 
 /// Waits until `jobs` jobs are running. It reads the store directly, so that it adds no load to a measured dispatcher.
-pub async fn wait_until_running(endpoints: &[String], jobs: usize) -> Result<()> {
+pub(crate) async fn wait_until_running(endpoints: &[String], jobs: usize) -> Result<()> {
     let kv = EtcdKv::connect(endpoints, EtcdOptions::default())?;
     let started = Instant::now();
     eventually_async(TIMEOUT, "the jobs run", || async {
@@ -88,7 +88,7 @@ pub async fn wait_until_running(endpoints: &[String], jobs: usize) -> Result<()>
 }
 
 /// Waits until the writes stop. After the submissions, the scheduler still records why each queued job waits.
-pub async fn wait_until_quiescent(endpoints: &[String]) -> Result<()> {
+pub(crate) async fn wait_until_quiescent(endpoints: &[String]) -> Result<()> {
     let kv = EtcdKv::connect(endpoints, EtcdOptions::default())?;
     let started = Instant::now();
     let (mut last_revision, mut last_write) = (0, Instant::now());
@@ -137,7 +137,7 @@ async fn sample(rest: &Rest, path: impl Fn(usize) -> String, count: usize) -> La
     latencies
 }
 
-pub async fn print_idle_usage(pids: &BTreeMap<String, u32>) {
+pub(crate) async fn print_idle_usage(pids: &BTreeMap<String, u32>) {
     let before: Vec<Duration> = pids.values().map(|pid| cpu(*pid)).collect();
     tokio::time::sleep(IDLE_PERIOD).await;
     for ((name, pid), before) in pids.iter().zip(before) {

@@ -13,7 +13,7 @@ const VALUE_BYTES: usize = 600; // About the size of the records that a submissi
 
 /// Prints both latencies and their ratio. An endless job fills the only node's only slot, so the measured runs stay
 /// queued, and start no process.
-pub async fn measure() -> Result<()> {
+pub(crate) async fn measure() -> Result<()> {
     let setup = JobCluster::start(3, 2, 1, |o| {
         o.unsecured("the figures are of the loopback default").set("node.slots", "1")
     });

@@ -13,7 +13,7 @@ use raft_tests::measurements::{cpu, pss_mib, rss_mib};
 const JOBS: usize = 500;
 const GUARD_SAMPLE_PERIOD: Duration = Duration::from_secs(10);
 
-pub async fn measure() -> Result<()> {
+pub(crate) async fn measure() -> Result<()> {
     for (layout, jobmasters) in [("split off", 1), ("hosted inside", 0)] {
         // The process that runs the jobs needs one slot for each.
         let (key, slots) =

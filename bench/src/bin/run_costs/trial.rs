@@ -5,10 +5,10 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-pub const CLASS: &str = "Trial";
+pub(crate) const CLASS: &str = "Trial";
 
 /// Compiles the program into a JAR in `directory`, and returns the JAR's path.
-pub fn build(directory: &Path) -> Result<PathBuf> {
+pub(crate) fn build(directory: &Path) -> Result<PathBuf> {
     let source = directory.join("Trial.java");
     std::fs::write(&source, include_str!("Trial.java"))?;
     run(Command::new("javac").arg("-d").arg(directory).arg(&source))?;

@@ -14,7 +14,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 
-pub const DEFAULT_RATE: u32 = 300; // Operations per second.
+pub(crate) const DEFAULT_RATE: u32 = 300; // Operations per second.
 /// The same keys are overwritten repeatedly, so the live data stays constant.
 const KEYS: u32 = 2000;
 const LARGEST_VALUE: usize = 400;
@@ -35,13 +35,13 @@ struct Shared {
     failed: AtomicU64,
 }
 
-pub struct Load {
+pub(crate) struct Load {
     shared: Arc<Shared>,
     pacer: JoinHandle<()>,
     started: Instant,
 }
 
-pub fn start(endpoints: &[String], ops_per_second: u32) -> Result<Load> {
+pub(crate) fn start(endpoints: &[String], ops_per_second: u32) -> Result<Load> {
     let kv = EtcdKv::connect(endpoints, EtcdOptions::default())?;
     let shared = Arc::new(Shared {
         endpoints: endpoints.to_vec(),
@@ -56,7 +56,7 @@ pub fn start(endpoints: &[String], ops_per_second: u32) -> Result<Load> {
 
 impl Load {
     /// Stops the load and returns a summary. Fails if too many operations failed.
-    pub async fn stop(self) -> Result<String> {
+    pub(crate) async fn stop(self) -> Result<String> {
         self.pacer.abort();
         // A panic of the pacer shows as a low rate in the summary.
         let _ = self.pacer.await;

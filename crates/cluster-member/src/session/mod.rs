@@ -34,7 +34,7 @@ use crate::watch_cache::change_after;
 /// The gRPC status code with which the store rejects an unknown lease.
 pub const LEASE_NOT_FOUND: i32 = 5;
 /// How long a stopping process keeps its registration in order to finish the requests in flight.
-pub const DRAIN_WITHIN: Duration = Duration::from_secs(5);
+pub(crate) const DRAIN_WITHIN: Duration = Duration::from_secs(5);
 /// How often a registration is read if its watch reports no change.
 const RECHECK_EVERY: Duration = Duration::from_secs(60);
 

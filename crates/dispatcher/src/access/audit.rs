@@ -43,7 +43,7 @@ pub(super) struct AuditedRequest {
 }
 
 impl AuditedRequest {
-    pub fn new(head: &Parts, peer: Option<SocketAddr>) -> Self {
+    pub(crate) fn new(head: &Parts, peer: Option<SocketAddr>) -> Self {
         let is_logged = |pair: &&str| LOGGED_PARAMETERS.contains(&pair.split('=').next().unwrap_or_default());
         let query: Vec<_> = head.uri.query().unwrap_or_default().split('&').filter(is_logged).collect();
         let separator = if query.is_empty() { "" } else { "?" };
@@ -52,20 +52,20 @@ impl AuditedRequest {
     }
 
     /// Describes the request in an error.
-    pub fn action(&self) -> String {
+    pub(crate) fn action(&self) -> String {
         format!("{} {}", self.method, self.resource)
     }
 
-    pub fn allowed(&self, detail: &str) {
+    pub(crate) fn allowed(&self, detail: &str) {
         self.line().allowed(detail);
     }
 
     /// Like [`Self::allowed`], for a user who had no credential before the request.
-    pub fn allowed_for(&self, user: &str, role: &str, detail: &str) {
+    pub(crate) fn allowed_for(&self, user: &str, role: &str, detail: &str) {
         self.line().by(user, role).allowed(detail);
     }
 
-    pub fn denied(&self, denial: &Denial) {
+    pub(crate) fn denied(&self, denial: &Denial) {
         let detail = denial.detail.as_ref().map(|detail| format!(" ({detail})")).unwrap_or_default();
         self.line().denied(&without_tokens(&format!("{}{detail}", denial.error)));
     }
@@ -82,12 +82,12 @@ impl AuditedRequest {
 pub(super) struct PendingChange(Option<AuditedRequest>);
 
 impl PendingChange {
-    pub fn new(request: AuditedRequest) -> Self {
+    pub(crate) fn new(request: AuditedRequest) -> Self {
         Self(Some(request))
     }
 
     /// Logs the outcome. A 403 from the handler is a denial that depended on the request's body.
-    pub fn finish(mut self, outcome: &Result<Response, Denial>) {
+    pub(crate) fn finish(mut self, outcome: &Result<Response, Denial>) {
         let Some(request) = self.0.take() else { return };
         match outcome {
             Err(denial) => request.denied(denial),

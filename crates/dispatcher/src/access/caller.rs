@@ -49,12 +49,12 @@ impl Caller {
         }
     }
 
-    pub fn of_token(token: &Token) -> Self {
+    pub(crate) fn of_token(token: &Token) -> Self {
         let role = token.role.as_str().parse().ok();
         Self { expires_at_ms: token.expires_at_ms, ..Self::new(&token.name, role, CallerKind::Token) }
     }
 
-    pub fn of_session(name: &str, rights: SessionRights) -> Self {
+    pub(crate) fn of_session(name: &str, rights: SessionRights) -> Self {
         let role = rights.role.unwrap_or(UserRole::Viewer).as_str().parse().ok();
         Self {
             expires_at_ms: Some(rights.expires_at_ms),
@@ -65,30 +65,30 @@ impl Caller {
     }
 
     /// Returns the caller of a session that this caller has created by logging in with their token.
-    pub fn logged_in(&self, session: &Token) -> Self {
+    pub(crate) fn logged_in(&self, session: &Token) -> Self {
         let expires_at_ms = self.expires_at_ms.into_iter().chain(session.expires_at_ms).min();
         Self { expires_at_ms, is_token_login: true, ..self.clone() }
     }
 
     /// A certificate without a common name gets no role, because all such users would share their objects. Nor does
     /// one whose name is that of a team as an owner.
-    pub fn of_certificate(name: &str, role: Option<Role>) -> Self {
+    pub(crate) fn of_certificate(name: &str, role: Option<Role>) -> Self {
         let is_user = !name.is_empty() && !name.starts_with(TEAM_PREFIX);
         Self::new(name, if is_user { role } else { None }, CallerKind::Certificate)
     }
 
-    pub fn actor(&self) -> Actor {
+    pub(crate) fn actor(&self) -> Actor {
         if self.role == Some(Role::Admin) { Actor::admin(&self.name) } else { Actor::restricted(&self.name) }
     }
 
     /// Returns `None` for a process of the cluster, and for a certificate without a role.
-    pub fn user_role(&self) -> Option<UserRole> {
+    pub(crate) fn user_role(&self) -> Option<UserRole> {
         self.role.and_then(|role| role.name().parse().ok())
     }
 
     /// Checks the caller's role. A submitter of any team passes for a submitter, and [`super::teams`] then checks the
     /// team. `action` describes the request in the error.
-    pub fn authorize(
+    pub(crate) fn authorize(
         &self,
         actor: &Actor,
         access: Access,

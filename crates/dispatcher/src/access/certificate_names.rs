@@ -21,7 +21,7 @@ const DEADLINE: Duration = Duration::from_secs(2);
 pub(super) struct CertificateNames(Mutex<HashSet<String>>);
 
 impl CertificateNames {
-    pub async fn reserve(&self, app: &AppState, name: &str) {
+    pub(crate) async fn reserve(&self, app: &AppState, name: &str) {
         // A replica serves these routes without a session, and never writes.
         if name == FIRST_ADMIN
             || self.0.lock().contains(name)

@@ -24,7 +24,7 @@ impl From<RestError> for Denial {
 }
 
 impl Denial {
-    pub fn no_credential() -> Self {
+    pub(crate) fn no_credential() -> Self {
         Self::unauthorized(
             "authentication required: send Authorization: Bearer TOKEN or a client certificate; an admin creates a \
              token with metactl token create",
@@ -32,31 +32,31 @@ impl Denial {
         )
     }
 
-    pub fn invalid_token() -> Self {
+    pub(crate) fn invalid_token() -> Self {
         Self::unauthorized("the token is invalid or was revoked", INVALID_TOKEN)
     }
 
-    pub fn expired_token(name: &str, expired_at_ms: u64) -> Self {
+    pub(crate) fn expired_token(name: &str, expired_at_ms: u64) -> Self {
         let text = format!("the token of user {name} expired at {}", rfc3339(expired_at_ms));
         Self::unauthorized(&text, INVALID_TOKEN)
     }
 
-    pub fn ended_session(name: &str, cause: &str) -> Self {
+    pub(crate) fn ended_session(name: &str, cause: &str) -> Self {
         Self::unauthorized(&format!("the session of user {name} has ended: {cause}"), INVALID_TOKEN)
     }
 
     /// 503, not 401: a client must not discard a token that may be valid.
-    pub fn unverifiable(cause: String) -> Self {
+    pub(crate) fn unverifiable(cause: String) -> Self {
         let text = "cannot verify the token, because this server cannot read the metastore; try again";
         Self { error: unavailable(text), detail: Some(cause) }
     }
 
-    pub fn forbidden(text: String) -> Self {
+    pub(crate) fn forbidden(text: String) -> Self {
         RestError::new(StatusCode::FORBIDDEN, text).into()
     }
 
     /// Turns an authentication failure into a 429.
-    pub fn throttled(self, address: IpAddr, retry_after_seconds: u64) -> Self {
+    pub(crate) fn throttled(self, address: IpAddr, retry_after_seconds: u64) -> Self {
         let text = format!(
             "too many failed authentications from {address} (web.auth.max-failures): {}",
             self.error.errors().concat()

@@ -41,7 +41,7 @@ pub(super) enum Bearer {
 
 impl Bearer {
     /// Returns whom the credential authenticates now.
-    pub async fn caller(&self) -> Result<Arc<Caller>, Denial> {
+    pub(crate) async fn caller(&self) -> Result<Arc<Caller>, Denial> {
         match self {
             Self::Token(tokens, key) => tokens.recheck(key).await,
             Self::Chain(_, tls, chain) if chain.iter().any(|id| tls.is_revoked(id)) => {
@@ -89,7 +89,7 @@ impl InFlight {
     }
 
     /// Serves a read. `on_abort` is called if access ends after the response has started.
-    pub async fn read(
+    pub(crate) async fn read(
         mut self,
         request: Request,
         next: Next,
@@ -101,7 +101,7 @@ impl InFlight {
     }
 
     /// Serves a change. Once its body has arrived it runs to the end, so that the client learns the real outcome.
-    pub async fn change(self, request: Request, next: Next) -> Result<Response, Denial> {
+    pub(crate) async fn change(self, request: Request, next: Next) -> Result<Response, Denial> {
         let aborted = Arc::new(Mutex::new(None));
         let slot = aborted.clone();
         let request = request.map(|body| self.guard(body, move |denial| *slot.lock() = Some(denial)));

@@ -106,7 +106,7 @@ async fn throttled(denial: Denial) -> RestError {
 
 impl Gate {
     /// Creates the gate, and starts expiring the owners of finished Flink jobs.
-    pub fn start(app: AppState, tls: Option<Tls>, shutdown: &Shutdown) -> Self {
+    pub(crate) fn start(app: AppState, tls: Option<Tls>, shutdown: &Shutdown) -> Self {
         if let Some(flink) = app.flink.clone() {
             let expiring = flink_proxy::owners::expire_finished(app.clone(), flink);
             shutdown.spawn("owners of Flink jobs", shutdown.token().run_until_cancelled_owned(expiring));
@@ -123,12 +123,12 @@ impl Gate {
     }
 
     /// Returns the gate of the routes that read the last known records. `tokens` has the tokens of the same time.
-    pub fn for_outage(&self, app: AppState, tokens: Arc<dyn meta_client::Kv>) -> Self {
+    pub(crate) fn for_outage(&self, app: AppState, tokens: Arc<dyn meta_client::Kv>) -> Self {
         Self { app, tokens: Arc::new(TokenCache::new(tokens, self.logins.clone())), ..self.clone() }
     }
 
     /// Exchanges a token for a session of the console. Failures are audited and throttled like those of any request.
-    pub async fn log_in(&self, head: &Parts, token: &str) -> Result<Secret, RestError> {
+    pub(crate) async fn log_in(&self, head: &Parts, token: &str) -> Result<Secret, RestError> {
         let peer: Peer = head.extensions.get().cloned().unwrap_or_default();
         let mut audit = AuditedRequest::new(head, peer.address);
         let verified = async {
@@ -326,7 +326,7 @@ impl Gate {
     }
 
     /// Ends the session in a request's cookie, if it has one. The token that the user has logged in with stays valid.
-    pub async fn log_out(&self, headers: &mut http::HeaderMap) -> Result<(), ApiError> {
+    pub(crate) async fn log_out(&self, headers: &mut http::HeaderMap) -> Result<(), ApiError> {
         let Some(Ok(secret)) = cookie::take(headers) else { return Ok(()) };
         self.logins.end(&self.app, &SessionKey { id: secret.key().id }).await?;
         self.tokens.clear();

@@ -34,7 +34,7 @@ pub(super) struct NamedRecord {
 }
 
 impl Target {
-    pub async fn of(head: &mut Parts, rule: Rule, action: String) -> Self {
+    pub(crate) async fn of(head: &mut Parts, rule: Rule, action: String) -> Self {
         let route = route_of(head).unwrap_or_default().to_owned();
         let object = policy::object_of(&route).zip(parameters(head).await);
         let records =
@@ -43,7 +43,7 @@ impl Target {
         Self { route, rule, action, query, creates, records }
     }
 
-    pub fn freshness(&self) -> Freshness {
+    pub(crate) fn freshness(&self) -> Freshness {
         Query::parse(self.query.as_deref()).map_or(Freshness::Linearizable, |query| Freshness::of(&query))
     }
 }

@@ -22,12 +22,12 @@ pub(super) struct Throttle {
 
 impl Throttle {
     /// A limit of 0 disables the throttle.
-    pub fn new(max_failures: u32) -> Self {
+    pub(crate) fn new(max_failures: u32) -> Self {
         Self { max_failures, window: Mutex::new((Instant::now(), HashMap::new())) }
     }
 
     /// Counts a failure. If the address is over the limit, returns the time until the window ends.
-    pub fn count_failure(&self, address: IpAddr) -> Option<Duration> {
+    pub(crate) fn count_failure(&self, address: IpAddr) -> Option<Duration> {
         if self.max_failures == 0 {
             return None;
         }

@@ -37,12 +37,12 @@ pub(super) struct TokenLogins {
 }
 
 impl TokenLogins {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { retention: Retention::new(MAX_AGE), unstored: Mutex::default() }
     }
 
     /// Creates a session for the caller whom `token` has authenticated, and returns the value of its cookie.
-    pub async fn create(&self, app: &AppState, token: &TokenKey, caller: &Caller) -> Secret {
+    pub(crate) async fn create(&self, app: &AppState, token: &TokenKey, caller: &Caller) -> Secret {
         let new_session = |max_age: Duration| {
             let (secret, now_ms) = (Secret::from_random(rand::random()), now_ms());
             let end_ms = (now_ms + max_age.as_millis() as u64).min(caller.expires_at_ms.unwrap_or(u64::MAX));
@@ -79,12 +79,12 @@ impl TokenLogins {
     }
 
     /// Returns a session that only this dispatcher has.
-    pub fn unstored(&self, key: &SessionKey) -> Option<Token> {
+    pub(crate) fn unstored(&self, key: &SessionKey) -> Option<Token> {
         self.unstored.lock().iter().find(|(other, _)| other == key).map(|(_, session)| session.clone())
     }
 
     /// Ends a session, if it exists.
-    pub async fn end(&self, app: &AppState, key: &SessionKey) -> Result<(), ApiError> {
+    pub(crate) async fn end(&self, app: &AppState, key: &SessionKey) -> Result<(), ApiError> {
         if self.unstored(key).is_none() {
             return end(app, key).await;
         }

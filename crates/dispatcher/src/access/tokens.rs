@@ -43,22 +43,22 @@ pub(super) struct TokenCache {
 }
 
 impl TokenCache {
-    pub fn new(kv: Arc<dyn Kv>, logins: Arc<TokenLogins>) -> Self {
+    pub(crate) fn new(kv: Arc<dyn Kv>, logins: Arc<TokenLogins>) -> Self {
         Self { kv, logins, entries: Mutex::default() }
     }
 
     /// Returns the caller of a token that is valid now.
-    pub async fn verify(&self, secret: &Secret) -> Result<Arc<Caller>, Denial> {
+    pub(crate) async fn verify(&self, secret: &Secret) -> Result<Arc<Caller>, Denial> {
         self.current(secret.key(), |token| secret.matches(token)).await
     }
 
     /// Like [`Self::verify`], for a token that was verified earlier.
-    pub async fn recheck(&self, key: &TokenKey) -> Result<Arc<Caller>, Denial> {
+    pub(crate) async fn recheck(&self, key: &TokenKey) -> Result<Arc<Caller>, Denial> {
         self.current(key.clone(), |_| true).await
     }
 
     /// Makes a change that this dispatcher has committed apply to its next request.
-    pub fn clear(&self) {
+    pub(crate) fn clear(&self) {
         self.entries.lock().clear();
     }
 

@@ -32,7 +32,10 @@ pub(super) struct Candidate {
 
 impl Candidate {
     /// Reads the records that the request refers to, and completes it with a trigger id and the JAR's digest.
-    pub async fn read(app: &AppState, request: AdmissionRequest) -> Result<(Self, Preflight), ApiError> {
+    pub(crate) async fn read(
+        app: &AppState,
+        request: AdmissionRequest,
+    ) -> Result<(Self, Preflight), ApiError> {
         let AdmissionRequest { submission, options, actor, hidden } = request;
         let Submission { trigger, mut stated, jar: attached_jar } = submission;
         let trigger = trigger.unwrap_or_else(|| TriggerId::from_random(rand::random()));
@@ -46,7 +49,7 @@ impl Candidate {
 
     /// Returns the run that an equal request has admitted, if there is one. Fails if the trigger id belongs to a different
     /// request or to another user. `view` must include [`Scope::run`].
-    pub fn find_earlier(&self, view: &View) -> Result<Option<Admitted>, ApiError> {
+    pub(crate) fn find_earlier(&self, view: &View) -> Result<Option<Admitted>, ApiError> {
         // Check ownership before the lookup, whose error would confirm guesses about another user's arguments.
         self.actor.check_run(view, &self.trigger).map_err(not_owner)?;
         Ok(find_admitted(
@@ -72,7 +75,7 @@ pub(super) struct Preflight {
 }
 
 impl Preflight {
-    pub async fn read(
+    pub(crate) async fn read(
         app: &AppState,
         trigger: &TriggerId,
         jar_id: Option<&str>,

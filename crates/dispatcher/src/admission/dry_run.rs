@@ -50,7 +50,7 @@ pub(crate) struct Findings {
 
 impl DryRun {
     /// Returns `None` for a request that is to be stored.
-    pub fn of(query: &Query) -> Result<Option<Self>, RestError> {
+    pub(crate) fn of(query: &Query) -> Result<Option<Self>, RestError> {
         let DryRunParameters { dry_run, to_upload, stub_of, plan, slots } = DryRunParameters::among(query)?;
         let (to_upload, plans) = (to_upload.filter(|list| !list.is_empty()), plan == Some(true));
         if stub_of.is_some() && (dry_run != Some(true) || plans) {
@@ -72,13 +72,13 @@ impl DryRun {
     }
 
     /// Returns the dispatcher and the time for a [`Trial`].
-    pub async fn tick(app: &AppState) -> Result<Tick, ApiError> {
+    pub(crate) async fn tick(app: &AppState) -> Result<Tick, ApiError> {
         let session = app.wait_for_session().await?;
         Ok(Tick::new(session.me, session.lease, now_ms()))
     }
 
     /// Examines the next run of `name`. For an unchanged run that has worked, what it finds is only a warning.
-    pub async fn examine(
+    pub(crate) async fn examine(
         &self,
         app: &AppState,
         (name, request_id): (&str, &str),

@@ -19,7 +19,7 @@ pub(crate) struct Fields {
 
 impl Fields {
     /// Parses the parameters of a query, or the text parts of a form.
-    pub fn of_pairs(route: Route, pairs: Vec<(String, String)>) -> Result<Self, RestError> {
+    pub(crate) fn of_pairs(route: Route, pairs: Vec<(String, String)>) -> Result<Self, RestError> {
         let (items, query) = labels::split_query(pairs)?;
         let (request, mut options) = (RunRequest::from_query(route, &query)?, RunOptions::default());
         let (single, object) = (Labels::parse(&items).map_err(invalid)?, labels::from_query(&query)?);
@@ -29,7 +29,7 @@ impl Fields {
     }
 
     /// Parses a JSON body.
-    pub fn of_body(route: Route, body: &[u8]) -> Result<Self, RestError> {
+    pub(crate) fn of_body(route: Route, body: &[u8]) -> Result<Self, RestError> {
         let request = RunRequest::from_body(route, body)?;
         let mut options = RunOptions { labels: labels::from_body(route, body)?, ..RunOptions::default() };
         // An empty body is accepted, but is not JSON.
@@ -39,7 +39,7 @@ impl Fields {
     }
 
     /// Merges `body` into the fields of a query. It takes precedence field by field, and in a map key by key.
-    pub fn merge(self, body: Self) -> Result<Self, RestError> {
+    pub(crate) fn merge(self, body: Self) -> Result<Self, RestError> {
         let mut options = self.options;
         options.labels.extend(body.options.labels);
         options.require.extend(body.options.require);
@@ -60,7 +60,7 @@ impl Fields {
     }
 
     /// Validates the merged request.
-    pub fn checked(self, route: Route) -> Result<(RunRequest, RunOptions), RestError> {
+    pub(crate) fn checked(self, route: Route) -> Result<(RunRequest, RunOptions), RestError> {
         Ok((self.request.checked(route)?, self.options))
     }
 }

@@ -53,7 +53,7 @@ use crate::state::AppState;
 
 /// A run that this request or an earlier, equal one admitted.
 #[derive(Debug, Clone)]
-pub struct Accepted {
+pub(crate) struct Accepted {
     /// The run's trigger id. It is generated if the client sent none.
     pub trigger: TriggerId,
     /// The run's job, and whether this request created it.
@@ -246,7 +246,7 @@ async fn resolve_packages(
 }
 
 /// Runs `work` to completion even if the client disconnects.
-pub async fn detached<T: Send + 'static>(
+pub(crate) async fn detached<T: Send + 'static>(
     work: impl Future<Output = Result<T, ApiError>> + Send + 'static,
 ) -> Result<T, ApiError> {
     match tokio::spawn(work).await {

@@ -24,7 +24,7 @@ pub(crate) struct Capacity {
 }
 
 impl Capacity {
-    pub async fn read(app: &AppState) -> Result<Self, ApiError> {
+    pub(crate) async fn read(app: &AppState) -> Result<Self, ApiError> {
         let returned = app.queue.returned();
         let (_, in_progress) =
             app.view_and_count(Scope::default(), KeyRange::prefix(RunOwnerKey::PREFIX)).await?;

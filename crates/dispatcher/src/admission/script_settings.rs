@@ -56,7 +56,7 @@ impl SetStatements {
         Self { file: file.to_owned(), all }
     }
 
-    pub fn enables_checkpoints(&self) -> bool {
+    pub(crate) fn enables_checkpoints(&self) -> bool {
         self.all.iter().any(|set| set.key == "execution.checkpointing.interval")
     }
 
@@ -69,7 +69,7 @@ impl SetStatements {
         Err(self.about(set, "cannot take effect, because Flink's processes start before the script: move it to the run's config"))
     }
 
-    pub fn warnings(&self, is_application: bool) -> Vec<String> {
+    pub(crate) fn warnings(&self, is_application: bool) -> Vec<String> {
         let mut warnings = foreign_key_warnings(self.all.iter().map(|set| set.key.as_str()));
         if !is_application && let Some(set) = self.all.iter().find(|set| set.is_of_a_process()) {
             warnings
@@ -79,7 +79,7 @@ impl SetStatements {
     }
 
     /// Returns a warning for a stateful deployment whose script names a savepoint.
-    pub fn own_savepoint(&self) -> Option<String> {
+    pub(crate) fn own_savepoint(&self) -> Option<String> {
         let set = self.all.iter().find(|set| SAVEPOINT_KEYS.contains(&set.key.as_str()))?;
         Some(self.about(set, "is never used, and fails a job that has no other state: name the first savepoint in run.savepoint"))
     }

@@ -38,7 +38,7 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    pub async fn of(
+    pub(crate) async fn of(
         app: &AppState,
         stated: &StatedRequest,
         options: &RunOptions,
@@ -99,7 +99,7 @@ impl Settings {
     }
 
     /// Fails if the run has no JAR, and its engine needs one.
-    pub fn check_program(&self, has_jar: bool) -> Result<(), RestError> {
+    pub(crate) fn check_program(&self, has_jar: bool) -> Result<(), RestError> {
         if has_jar || self.engine.is_process() {
             return Ok(());
         }
@@ -109,7 +109,7 @@ impl Settings {
     }
 
     /// Returns the capabilities that a node needs to start the program.
-    pub fn requirements(&self, program: &Program) -> Capabilities {
+    pub(crate) fn requirements(&self, program: &Program) -> Capabilities {
         match self.engine {
             Engine::Process => {
                 let mut required = program.requires.clone();

@@ -25,20 +25,20 @@ pub(super) fn user_of(actor: &Actor) -> &str {
 
 impl<'a> Submitter<'a> {
     /// Scope: [`quotas::scope`].
-    pub fn new(view: &View, actor: &'a Actor) -> Self {
+    pub(crate) fn new(view: &View, actor: &'a Actor) -> Self {
         Self {
             actor,
             caps: quotas::of_user(view, user_of(actor)).map(|(_, quota)| quota.caps).unwrap_or_default(),
         }
     }
 
-    pub fn has_waiting_cap(&self) -> bool {
+    pub(crate) fn has_waiting_cap(&self) -> bool {
         self.caps.waiting.is_some()
     }
 
     /// Rejects resources that the engine cannot apply or that the quota would never allow, and a private team's run on
     /// the session cluster.
-    pub fn check_resources(&self, options: &RunOptions, settings: &Settings) -> Result<(), ApiError> {
+    pub(crate) fn check_resources(&self, options: &RunOptions, settings: &Settings) -> Result<(), ApiError> {
         let (memory, cpus) = (options.memory.map_or(0, Memory::bytes), options.cpus.map_or(0, Cpus::millis));
         let process =
             settings.engine.is_process().then(|| Resources::new(settings.parallelism.into(), memory, cpus));
@@ -56,7 +56,7 @@ impl<'a> Submitter<'a> {
     }
 
     /// Rejects malformed references with 400, and secrets that the submitter may not use with 403.
-    pub async fn check_secrets(
+    pub(crate) async fn check_secrets(
         &self,
         app: &AppState,
         stated: &StatedRequest,
@@ -75,14 +75,14 @@ impl<'a> Submitter<'a> {
     }
 
     /// Returns the cap and the number of the submitter's waiting runs, if they have reached it.
-    pub async fn excess_waiting(&self, app: &AppState) -> Result<Option<(u64, u64)>, ApiError> {
+    pub(crate) async fn excess_waiting(&self, app: &AppState) -> Result<Option<(u64, u64)>, ApiError> {
         let Some(cap) = self.caps.waiting else { return Ok(None) };
         let waiting = app.live_jobs(Freshness::Linearizable).await?.waiting_runs(user_of(self.actor));
         Ok((waiting >= cap).then_some((cap, waiting)))
     }
 
     /// Fails with 429 if the submitter has as many waiting runs as the quota allows.
-    pub async fn check_waiting(&self, app: &AppState) -> Result<(), ApiError> {
+    pub(crate) async fn check_waiting(&self, app: &AppState) -> Result<(), ApiError> {
         let Some((cap, waiting)) = self.excess_waiting(app).await? else { return Ok(()) };
         let text = format!(
             "{} allows {cap} waiting runs, and {waiting} are waiting; try again when some have started",

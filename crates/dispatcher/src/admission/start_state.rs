@@ -61,7 +61,7 @@ pub(crate) struct StateReader<'a> {
 
 impl<'a> StateReader<'a> {
     /// Describes a single run of the actor.
-    pub fn new(
+    pub(crate) fn new(
         app: &'a AppState,
         actor: &'a Actor,
         options: &'a RunOptions,
@@ -79,12 +79,12 @@ impl<'a> StateReader<'a> {
     }
 
     /// Returns the directories that the job needs to start from `path`.
-    pub async fn check(&self, path: &str) -> Result<Directories, ApiError> {
+    pub(crate) async fn check(&self, path: &str) -> Result<Directories, ApiError> {
         self.authorize(path, self.ask_nodes(path).await?).await
     }
 
     /// Like [`Self::check`], for the runs of a schedule. A path that all jobs see need not exist yet.
-    pub async fn check_scheduled(&self, path: &str) -> Result<Directories, ApiError> {
+    pub(crate) async fn check_scheduled(&self, path: &str) -> Result<Directories, ApiError> {
         if path.contains("${") {
             let remedy = "a path with a placeholder must be in job.sandbox.read-paths or write-paths";
             return self.check_visible(path, remedy).await.map(|()| Directories::new());
@@ -97,7 +97,7 @@ impl<'a> StateReader<'a> {
     }
 
     /// Fails unless the job sees state that is written at `path` later.
-    pub async fn check_visible(&self, path: &str, remedy: &str) -> Result<(), ApiError> {
+    pub(crate) async fn check_visible(&self, path: &str, remedy: &str) -> Result<(), ApiError> {
         let is_hidden = |report: &StartReport| report.directory.as_ref().is_some_and(|it| !self.is_own(it));
         match self.ask_nodes(path).await?.into_iter().find(|(_, report)| is_hidden(report)) {
             None => Ok(()),
@@ -109,7 +109,7 @@ impl<'a> StateReader<'a> {
     }
 
     /// Returns whether an earlier deployment or run has left files in a directory, or `None` if no node has a state directory.
-    pub async fn is_occupied(&self, directory: String) -> Result<Option<bool>, ApiError> {
+    pub(crate) async fn is_occupied(&self, directory: String) -> Result<Option<bool>, ApiError> {
         let mut nodes = self.candidates(self.options).await?;
         if nodes.is_empty() {
             nodes = self.candidates(&RunOptions::default()).await?;
@@ -124,7 +124,7 @@ impl<'a> StateReader<'a> {
     }
 
     /// Fails if a job id that the user has chosen would give the application the state of a run that has expired.
-    pub async fn check_unused(&self, id: &JobId) -> Result<(), ApiError> {
+    pub(crate) async fn check_unused(&self, id: &JobId) -> Result<(), ApiError> {
         let is_limited = |actor: &Actor| actor.is_restricted() || actor.team().is_some();
         let needs_check = self.options.is_application() && self.actor.is_some_and(is_limited);
         if !needs_check || self.read_job(id).await?.is_some_and(|job| job.is_application()) {

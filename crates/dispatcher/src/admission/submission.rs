@@ -17,11 +17,11 @@ use crate::limits::MAX_PARTS;
 use crate::params::actor_of;
 
 /// The header that can carry the trigger id.
-pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
+pub(crate) const IDEMPOTENCY_KEY: &str = "idempotency-key";
 
 /// A parsed run submission.
 #[derive(Debug)]
-pub struct Submission {
+pub(crate) struct Submission {
     /// The trigger id, or `None` if the server must generate one.
     pub trigger: Option<TriggerId>,
     /// The fields that the client set, without the JAR's digest.
@@ -42,7 +42,7 @@ pub(crate) struct AdmissionRequest {
 
 impl AdmissionRequest {
     /// Reads a request to `/run-async`.
-    pub async fn of_run_async(spool: &Spool, request: Request) -> Result<Self, RestError> {
+    pub(crate) async fn of_run_async(spool: &Spool, request: Request) -> Result<Self, RestError> {
         let actor = actor_of(&request);
         let query = Fields::of_pairs(Route::RunAsync, query::pairs(request.uri().query())?)?;
         let header = idempotency_key(request.headers())?;
@@ -89,7 +89,7 @@ pub(crate) struct Parts {
 }
 
 impl Parts {
-    pub async fn read(spool: &Spool, request: Request) -> Result<Self, RestError> {
+    pub(crate) async fn read(spool: &Spool, request: Request) -> Result<Self, RestError> {
         spool.check_declared(request.headers())?;
         let (mut form, mut parts, mut seen) =
             (Form::of(request).await.map_err(form_error)?, Self::default(), 0);
@@ -143,7 +143,7 @@ fn trigger_of(stated: Option<&str>, header: Option<&str>) -> Result<Option<Trigg
 }
 
 /// Parses a trigger id. It must be safe in a path, so no segment may be `.` or `..`.
-pub fn parse_trigger(text: &str) -> Result<TriggerId, RestError> {
+pub(crate) fn parse_trigger(text: &str) -> Result<TriggerId, RestError> {
     let trigger: TriggerId =
         text.parse().map_err(|rejection: records::Rejection| bad_request(rejection.text))?;
     if text.split('/').any(|step| step == "." || step == "..") {
@@ -155,7 +155,7 @@ pub fn parse_trigger(text: &str) -> Result<TriggerId, RestError> {
 }
 
 /// Converts a request to the form in which the run's record stores it.
-pub fn stated_of(request: RunRequest) -> Result<StatedRequest, RestError> {
+pub(crate) fn stated_of(request: RunRequest) -> Result<StatedRequest, RestError> {
     let job_id = request.job_id.map(|id| id.parse()).transpose();
     Ok(StatedRequest {
         jar_id: request.jar_id,

@@ -49,7 +49,7 @@ pub(crate) struct StubOf {
 }
 
 impl StubOf {
-    pub fn parse(text: &str) -> Result<Self, RestError> {
+    pub(crate) fn parse(text: &str) -> Result<Self, RestError> {
         let digest = |hex: &str| match hex.parse::<icp_store::Digest>() {
             Ok(hash) => Ok(hash.to_string()),
             Err(_) => Err(bad_request("stub-of: expected one or two BLAKE3 digests of 64 hex digits")),

@@ -113,7 +113,7 @@ fn misspelling_of<'a>(key: &str, known: &[&'a str]) -> Option<&'a str> {
 }
 
 /// Adds a `Warning` header for each of the first `warnings`.
-pub fn with_warnings(mut response: Response, warnings: &[String]) -> Response {
+pub(crate) fn with_warnings(mut response: Response, warnings: &[String]) -> Response {
     warnings.iter().take(MAX_WARNINGS).for_each(|text| add_warning(&mut response, text));
     response
 }

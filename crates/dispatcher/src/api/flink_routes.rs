@@ -82,7 +82,7 @@ const VERTEX_ROUTES: [&str; 14] = [
 ];
 
 /// Returns a router with all of Flink's routes.
-pub fn routes() -> Router<AppState> {
+pub(crate) fn routes() -> Router<AppState> {
     let served = cluster_routes().merge(job_routes()).merge(described_routes());
     NEEDS_FLINK.iter().fold(served, |router, (method, path)| router.route(path, on(*method, not_implemented)))
 }

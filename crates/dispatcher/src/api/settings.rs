@@ -3,6 +3,6 @@
 use serde_json::{Value, json};
 
 /// Formats settings as Flink's list of keys and values.
-pub fn pairs<'a>(settings: impl Iterator<Item = (&'a str, &'a str)>) -> Value {
+pub(crate) fn pairs<'a>(settings: impl Iterator<Item = (&'a str, &'a str)>) -> Value {
     settings.map(|(key, value)| json!({ "key": key, "value": value })).collect()
 }

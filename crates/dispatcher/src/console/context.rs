@@ -48,38 +48,38 @@ impl FromRequestParts<AppState> for Context {
 
 /// These methods decide what a page offers. The REST API decides what is allowed.
 impl Context {
-    pub fn has_role(&self, role: UserRole) -> bool {
+    pub(crate) fn has_role(&self, role: UserRole) -> bool {
         self.user.as_ref().map_or(self.gate.is_none(), |user| user.role >= role)
     }
 
     /// True for a submitter of the cluster or of any team.
-    pub fn may_create(&self) -> bool {
+    pub(crate) fn may_create(&self) -> bool {
         self.has_role(UserRole::Submitter) || self.actor.teams().any(|(_, role)| role >= UserRole::Submitter)
     }
 
-    pub fn may_submit(&self) -> bool {
+    pub(crate) fn may_submit(&self) -> bool {
         self.may_create() && self.app.options.web_submit
     }
 
     /// True for an admin, and for a submitter who is the owner or is in the team that is.
-    pub fn may_change(&self, owner: Option<&str>) -> bool {
+    pub(crate) fn may_change(&self, owner: Option<&str>) -> bool {
         self.has_role(UserRole::Admin) || (self.user.is_some() && self.actor.may_change(owner))
     }
 
     /// See [`AppState::may_see_inputs`]. It is false before a login.
-    pub fn may_see_inputs(&self, owner: Option<&str>) -> bool {
+    pub(crate) fn may_see_inputs(&self, owner: Option<&str>) -> bool {
         self.has_role(UserRole::Viewer) && self.app.may_see_inputs(&self.actor, owner)
     }
 }
 
 impl Context {
     /// Returns the URL of a route, below a proxy's prefix.
-    pub fn url(&self, route: &str) -> String {
+    pub(crate) fn url(&self, route: &str) -> String {
         self.public.path(route)
     }
 
     /// Returns the URL of a route with a query.
-    pub fn url_with(&self, route: &str, pairs: &[(&str, &str)]) -> String {
+    pub(crate) fn url_with(&self, route: &str, pairs: &[(&str, &str)]) -> String {
         pairs
             .iter()
             .fold(Params::default(), |params, (name, value)| params.with(name, value))
@@ -87,33 +87,33 @@ impl Context {
     }
 
     /// Returns this page's URL with one parameter replaced.
-    pub fn here_with(&self, name: &str, value: impl AsRef<[u8]>) -> String {
+    pub(crate) fn here_with(&self, name: &str, value: impl AsRef<[u8]>) -> String {
         self.params.with(name, value).on(&self.url(&self.path))
     }
 
-    pub fn job_url(&self, job: &JobId) -> String {
+    pub(crate) fn job_url(&self, job: &JobId) -> String {
         self.url(&format!("/ui/jobs/{job}"))
     }
 
-    pub fn deployment_url(&self, name: &str) -> String {
+    pub(crate) fn deployment_url(&self, name: &str) -> String {
         self.url(&format!("/ui/deployments/{}", encode_segment(name)))
     }
 
-    pub fn schedule_url(&self, name: &str) -> String {
+    pub(crate) fn schedule_url(&self, name: &str) -> String {
         self.url(&format!("/ui/schedules/{}", encode_segment(name)))
     }
 
-    pub fn node_url(&self, node: &str) -> String {
+    pub(crate) fn node_url(&self, node: &str) -> String {
         self.url(&format!("/ui/nodes/{}", encode_segment(node)))
     }
 
     /// Returns the URL of a package below `root`, which is `/ui/packages` or `/icp`.
-    pub fn package_url(&self, root: &str, unit: &UnitId) -> String {
+    pub(crate) fn package_url(&self, root: &str, unit: &UnitId) -> String {
         self.url(&format!("{root}/{}/{}", encode_segment(&unit.name), encode_segment(&unit.version)))
     }
 
     /// Returns the URL of a job in Flink's web UI, if Flink has the job.
-    pub fn flink_job_url(&self, id: &JobId, job: &Job) -> Option<String> {
+    pub(crate) fn flink_job_url(&self, id: &JobId, job: &Job) -> Option<String> {
         if job.spec.engine != Engine::Flink || !job.is_created() {
             return None;
         }
@@ -126,7 +126,7 @@ impl Context {
     }
 
     /// Returns the URL of Flink's web UI: through this dispatcher if it proxies the UI, and otherwise Flink's own.
-    pub fn flink_url(&self) -> Option<String> {
+    pub(crate) fn flink_url(&self) -> Option<String> {
         let flink = self.app.flink.as_ref()?;
         let scheme = if flink.is_https() { "https" } else { "http" };
         Some(match flink_proxy::is_default(&self.app) {

@@ -10,7 +10,7 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'
 pub(super) struct Params(Vec<(String, Vec<u8>)>);
 
 impl Params {
-    pub fn parse(query: &str) -> Self {
+    pub(crate) fn parse(query: &str) -> Self {
         let decode = |text: &str| percent_decode_str(&text.replace('+', " ")).collect::<Vec<u8>>();
         let pairs = query.split('&').filter_map(|pair| pair.split_once('='));
         let pairs = pairs.filter(|(_, value)| !value.is_empty());
@@ -21,12 +21,12 @@ impl Params {
         )
     }
 
-    pub fn bytes(&self, name: &str) -> Option<&[u8]> {
+    pub(crate) fn bytes(&self, name: &str) -> Option<&[u8]> {
         self.0.iter().find(|(found, _)| found == name).map(|(_, value)| &value[..])
     }
 
     /// Iterates over a parameter's values, without the white space and invisible characters that pasting adds.
-    pub fn all(&self, name: &str) -> impl Iterator<Item = String> {
+    pub(crate) fn all(&self, name: &str) -> impl Iterator<Item = String> {
         let is_padding = |c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}');
         let values = self.0.iter().filter(move |(found, _)| found == name);
         let texts =
@@ -34,19 +34,19 @@ impl Params {
         texts.filter(|text| !text.is_empty())
     }
 
-    pub fn text(&self, name: &str) -> Option<String> {
+    pub(crate) fn text(&self, name: &str) -> Option<String> {
         self.all(name).next()
     }
 
     /// Returns a copy in which `name` has only this value. An empty value removes it.
-    pub fn with(&self, name: &str, value: impl AsRef<[u8]>) -> Self {
+    pub(crate) fn with(&self, name: &str, value: impl AsRef<[u8]>) -> Self {
         let others = self.0.iter().filter(|(found, _)| found != name).cloned();
         let own = Some((name.to_owned(), value.as_ref().to_vec())).filter(|(_, value)| !value.is_empty());
         Self(others.chain(own).collect())
     }
 
     /// Appends the query to a path.
-    pub fn on(&self, path: &str) -> String {
+    pub(crate) fn on(&self, path: &str) -> String {
         self.0.iter().enumerate().fold(path.to_owned(), |url, (at, (name, value))| {
             let separator = if at == 0 { '?' } else { '&' };
             format!(

@@ -22,7 +22,7 @@ const PATH: &str = "/savepoint-disposal";
 const FILE_NOT_FOUND: &str = "FileNotFoundException";
 
 /// Forwards a disposal request, and journals it under the trigger id that Flink returns.
-pub async fn begin(kv: &dyn Kv, flink: &Cluster, request: Request) -> Result<Response, ClusterError> {
+pub(crate) async fn begin(kv: &dyn Kv, flink: &Cluster, request: Request) -> Result<Response, ClusterError> {
     let (head, body) = match buffer(request).await {
         Ok(request) => request,
         Err(rejection) => return Ok(rejection),
@@ -37,7 +37,7 @@ pub async fn begin(kv: &dyn Kv, flink: &Cluster, request: Request) -> Result<Res
 }
 
 /// Returns the status of a disposal, and resubmits it if the cluster has lost it.
-pub async fn read(
+pub(crate) async fn read(
     kv: &dyn Kv,
     flink: &Cluster,
     key: &FlinkDisposalKey,

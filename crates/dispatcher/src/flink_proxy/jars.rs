@@ -3,12 +3,12 @@
 use crate::state::AppState;
 
 /// The file name of a JAR's copy. It has only the UUID of the id, because the client's file name may be too long.
-pub fn name_on_flink(jar_id: &str) -> String {
+pub(crate) fn name_on_flink(jar_id: &str) -> String {
     format!("metastore-{}.jar", jar_id.split('_').next().unwrap_or(jar_id))
 }
 
 /// Deletes the copies of a JAR in the background. A missed copy is deleted with the JobManager's upload directory.
-pub fn delete_copies(app: &AppState, jar_id: &str) {
+pub(crate) fn delete_copies(app: &AppState, jar_id: &str) {
     let Some(flink) = app.flink.clone() else { return };
     let name = name_on_flink(jar_id);
     tokio::spawn(async move {

@@ -28,7 +28,7 @@ const REQUEST_BYTES: usize = 64 << 10;
 const RESULT_BYTES: usize = 16 << 20;
 
 /// Journals a request. Returns the entry's lease, or `None` if the entry already exists.
-pub async fn note<K: TypedKey<Value = FlinkOperation>>(
+pub(crate) async fn note<K: TypedKey<Value = FlinkOperation>>(
     kv: &dyn Kv,
     key: &K,
     path: &str,
@@ -46,7 +46,7 @@ pub async fn note<K: TypedKey<Value = FlinkOperation>>(
 }
 
 /// Writes a journal entry under its existing lease, so that its expiry does not change.
-pub async fn put<K: TypedKey<Value = FlinkOperation>>(
+pub(crate) async fn put<K: TypedKey<Value = FlinkOperation>>(
     kv: &dyn Kv,
     key: &K,
     operation: &FlinkOperation,
@@ -56,7 +56,7 @@ pub async fn put<K: TypedKey<Value = FlinkOperation>>(
 }
 
 /// Reads a journal entry.
-pub async fn noted<K: TypedKey<Value = FlinkOperation>>(
+pub(crate) async fn noted<K: TypedKey<Value = FlinkOperation>>(
     kv: &dyn Kv,
     key: &K,
 ) -> Result<Option<FlinkOperation>, KvError> {
@@ -65,7 +65,7 @@ pub async fn noted<K: TypedKey<Value = FlinkOperation>>(
 }
 
 /// Resubmits a journaled request to the cluster.
-pub async fn repeat(flink: &Cluster, operation: &FlinkOperation) -> Result<Response, ClusterError> {
+pub(crate) async fn repeat(flink: &Cluster, operation: &FlinkOperation) -> Result<Response, ClusterError> {
     let request = Request::post(&operation.path).header(CONTENT_TYPE, "application/json");
     let request = request.header(CONTENT_LENGTH, operation.body.len()).body(operation.body.clone().into());
     flink.pass_on(request.map_err(|error| ClusterError::Silent(error.to_string()))?).await
@@ -81,19 +81,19 @@ pub(crate) async fn buffer(request: Request) -> Result<(Parts, Bytes), Response>
 }
 
 /// Reads the whole body of a response from the cluster.
-pub async fn whole_answer(body: Body) -> Result<Bytes, ClusterError> {
+pub(crate) async fn whole_answer(body: Body) -> Result<Bytes, ClusterError> {
     let body = to_bytes(body, RESULT_BYTES).await;
     body.map_err(|error| ClusterError::Silent(format!("the response was truncated: {error}")))
 }
 
 /// Builds the response from a journaled result.
-pub fn kept(result: String) -> Response {
+pub(crate) fn kept(result: String) -> Response {
     let mut response = Response::new(result.into());
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json; charset=UTF-8"));
     response
 }
 
 /// Builds the response for an operation that has no result yet.
-pub fn in_progress() -> Response {
+pub(crate) fn in_progress() -> Response {
     respond::ok(&json!({ "status": { "id": "IN_PROGRESS" }, "operation": null }))
 }

@@ -27,7 +27,7 @@ pub(super) struct LogRoute {
 
 impl LogRoute {
     /// Returns `None` if Flink serves this path of the application itself.
-    pub fn of(application: &JobId, path: &str) -> Option<Self> {
+    pub(crate) fn of(application: &JobId, path: &str) -> Option<Self> {
         let path = path.strip_prefix("/v1").unwrap_or(path);
         let (job, rest) = match path.strip_prefix("/jobmanager/") {
             Some(rest) => (application.clone(), rest),
@@ -45,7 +45,7 @@ impl LogRoute {
     }
 
     /// Serves the route. Only the list needs Flink's own response, which has other files, such as a GC log.
-    pub async fn serve(&self, app: &AppState, from_flink: impl Future<Output = Response>) -> Response {
+    pub(crate) async fn serve(&self, app: &AppState, from_flink: impl Future<Output = Response>) -> Response {
         match self.stream {
             Some(stream) => output::read(app, &self.job, "latest", stream, 0, None).await.into_response(),
             None => self.with_streams(app, from_flink.await).await.into_response(),

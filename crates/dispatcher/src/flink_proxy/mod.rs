@@ -75,7 +75,7 @@ enum Backend {
 }
 
 /// Forwards a request to the Flink cluster if it belongs there. This middleware wraps Flink's routes.
-pub async fn route(State(app): State<AppState>, mut request: Request, next: Next) -> Response {
+pub(crate) async fn route(State(app): State<AppState>, mut request: Request, next: Next) -> Response {
     let job = job_in(request.uri().path());
     if let Some(application) = application_of(&app, job.as_ref()).await {
         let (backend, _) = backend_for(&app, request.method(), request.uri().path()).await;
@@ -198,7 +198,7 @@ async fn submit_if_allowed(
 }
 
 /// Handles a path without a route. If the default engine is `flink`, a GET is forwarded as a file of Flink's web UI.
-pub async fn fallback(State(app): State<AppState>, request: Request) -> Response {
+pub(crate) async fn fallback(State(app): State<AppState>, request: Request) -> Response {
     match &app.flink {
         Some(flink) if is_default(&app) && request.method() == Method::GET => pass_on(flink, request).await,
         _ => no_route(request).await,
@@ -268,7 +268,7 @@ fn unavailable(path: &str, error: &ClusterError) -> Response {
 }
 
 /// Converts the failure of a call to the cluster to the response for the client.
-pub fn refused(path: &str, error: &ClusterError) -> Response {
+pub(crate) fn refused(path: &str, error: &ClusterError) -> Response {
     match error {
         ClusterError::Refused { status, text } => RestError::new(*status, text).into_response(),
         ClusterError::Silent(_) | ClusterError::Unreadable(..) => unavailable(path, error),
@@ -374,7 +374,7 @@ impl FlinkJobs {
 }
 
 /// Adds the cluster's job counts. If the default engine is `flink`, the version and the slots are the cluster's too.
-pub async fn merge_overview(app: &AppState, mut local: Overview) -> Overview {
+pub(crate) async fn merge_overview(app: &AppState, mut local: Overview) -> Overview {
     let Some(remote) = try_get(app, "/overview").await else { return local };
     let number = |name: &str| remote[name].as_u64().unwrap_or(0);
     let count = |name: &str| usize::try_from(number(name)).unwrap_or(usize::MAX);

@@ -23,7 +23,7 @@ use crate::state::AppState;
 
 /// A request that starts or polls an asynchronous Flink operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Operation {
+pub(crate) enum Operation {
     /// Triggers a savepoint, a Flink checkpoint or a stop.
     Begin(JobId),
     /// Polls the status of such an operation.
@@ -36,7 +36,7 @@ pub enum Operation {
 
 impl Operation {
     /// Classifies a request. Returns `None` if it is not about an asynchronous operation.
-    pub fn of(method: &Method, path: &str) -> Option<Self> {
+    pub(crate) fn of(method: &Method, path: &str) -> Option<Self> {
         let job_of = |text: &str| job_id::parse(text)?.parse().ok();
         let steps: Vec<&str> = path.split('/').skip(1).collect();
         match (method.as_str(), steps.as_slice()) {
@@ -54,7 +54,7 @@ impl Operation {
     }
 
     /// Forwards the request to the cluster and updates the journal.
-    pub async fn execute(
+    pub(crate) async fn execute(
         self,
         app: &AppState,
         flink: &Cluster,

@@ -31,16 +31,16 @@ pub(crate) struct Ticket(String);
 impl Ticket {
     const DIGITS: usize = 128;
 
-    pub fn random() -> Self {
+    pub(crate) fn random() -> Self {
         Self(hex::encode([rand::random::<[u8; 32]>(), rand::random()].concat()))
     }
 
-    pub fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         (text.len() == Self::DIGITS && text.bytes().all(|byte| byte.is_ascii_hexdigit()))
             .then(|| Self(text.to_owned()))
     }
 
-    pub fn expose(&self) -> &str {
+    pub(crate) fn expose(&self) -> &str {
         &self.0
     }
 
@@ -161,7 +161,7 @@ fn of_request<T: ErrorResponse + 'static>(error: RequestTokenError<OidcError, T>
 
 impl Client {
     /// Discovers the provider's endpoints.
-    pub async fn new(
+    pub(crate) async fn new(
         issuer: Arc<Issuer>,
         settings: ProviderSettings,
         secret: Option<String>,
@@ -193,7 +193,7 @@ impl Client {
         Ok(Self { issuer, published, settings, protocols })
     }
 
-    pub fn settings(&self) -> &ProviderSettings {
+    pub(crate) fn settings(&self) -> &ProviderSettings {
         &self.settings
     }
 
@@ -203,7 +203,7 @@ impl Client {
     }
 
     /// Returns the provider's page at which a browser signs in.
-    pub fn authorization_url(&self, ticket: &Ticket, redirect: Url) -> String {
+    pub(crate) fn authorization_url(&self, ticket: &Ticket, redirect: Url) -> String {
         let request = self.protocols[0]
             .authorize_url(|| CsrfToken::new(ticket.state().to_owned()))
             .add_scopes(self.scopes())
@@ -214,7 +214,7 @@ impl Client {
     }
 
     /// Finishes a login with the query that the provider has sent the browser back with.
-    pub async fn redeem(
+    pub(crate) async fn redeem(
         &self,
         ticket: &Ticket,
         redirect: Url,
@@ -248,7 +248,7 @@ impl Client {
     }
 
     /// Starts the device flow. Keycloak requires PKCE there too if a client has it enabled, and others ignore it.
-    pub async fn start_device(
+    pub(crate) async fn start_device(
         &self,
         ticket: &Ticket,
     ) -> Result<StandardDeviceAuthorizationResponse, OidcError> {
@@ -271,7 +271,7 @@ impl Client {
     }
 
     /// Asks the provider once whether the user has approved the device.
-    pub async fn poll_device(&self, ticket: &Ticket, device_code: &str) -> Result<Polled, OidcError> {
+    pub(crate) async fn poll_device(&self, ticket: &Ticket, device_code: &str) -> Result<Polled, OidcError> {
         const INTERVAL: Duration = Duration::from_secs(5);
         let started = json!({
             "device_code": device_code, "user_code": "", "verification_uri": self.issuer.url,

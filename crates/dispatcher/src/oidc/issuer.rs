@@ -60,7 +60,7 @@ impl From<&RuleSettings> for IssuerAddress {
 pub(crate) struct Issuers(Mutex<HashMap<IssuerAddress, Arc<Issuer>>>);
 
 impl Issuers {
-    pub fn get(&self, address: IssuerAddress) -> Result<Arc<Issuer>, OidcError> {
+    pub(crate) fn get(&self, address: IssuerAddress) -> Result<Arc<Issuer>, OidcError> {
         let mut all = self.0.lock();
         if let Some(known) = all.get(&address) {
             return Ok(known.clone());
@@ -135,7 +135,7 @@ fn innermost_error(mut error: &(dyn Error + 'static)) -> String {
 
 impl Issuer {
     /// Validates the URL, the CAs and the keys. It sends no request.
-    pub fn new(IssuerAddress { url, ca, keys }: &IssuerAddress) -> Result<Self, OidcError> {
+    pub(crate) fn new(IssuerAddress { url, ca, keys }: &IssuerAddress) -> Result<Self, OidcError> {
         let is_plain = |parsed: &Url| {
             parsed.query().is_none() && parsed.fragment().is_none() && !parsed.authority().contains('@')
         };
@@ -173,7 +173,7 @@ impl Issuer {
     }
 
     /// Fails unless the issuer's keys can be obtained.
-    pub async fn check(&self) -> Result<(), OidcError> {
+    pub(crate) async fn check(&self) -> Result<(), OidcError> {
         self.keys(None).await.map(drop)
     }
 

@@ -33,7 +33,7 @@ pub(super) struct Header {
 
 impl Header {
     /// Returns `None` unless the token can be verified.
-    pub fn parse(encoded: &str) -> Option<Self> {
+    pub(crate) fn parse(encoded: &str) -> Option<Self> {
         let header: Self = serde_json::from_slice(&decode(encoded)?).ok()?;
         (key_type(&header.alg).is_some() && header.crit.is_none()).then_some(header)
     }
@@ -56,7 +56,7 @@ pub(super) struct KeySet {
 
 impl KeySet {
     /// Parses the keys that an admin has stated.
-    pub fn stated(text: &str) -> Result<Self, &'static str> {
+    pub(crate) fn stated(text: &str) -> Result<Self, &'static str> {
         let set = lenient::object(text.as_bytes()).and_then(|fields| serde_json::from_value(fields.into()));
         let Self { keys } = set.unwrap_or_default();
         if keys.iter().any(|key| !key["d"].is_null() || !key["k"].is_null()) {
@@ -71,7 +71,7 @@ impl KeySet {
     }
 
     /// True if a signing key that fits the header's key id and algorithm has signed the message.
-    pub fn has_signed(&self, header: &Header, message: &str, signature: &[u8]) -> bool {
+    pub(crate) fn has_signed(&self, header: &Header, message: &str, signature: &[u8]) -> bool {
         let fits = |key: &&Value| {
             signs_with(key, &header.alg) && header.kid.as_ref().is_none_or(|id| allows(key, "kid", id))
         };

@@ -18,7 +18,7 @@ fn rejected(reason: &str) -> OidcError {
 
 impl Issuer {
     /// Returns the claims of a token that this issuer has signed for `audience`, and that has not expired.
-    pub async fn verify(&self, token: &str, audience: &str) -> Result<Claims, OidcError> {
+    pub(crate) async fn verify(&self, token: &str, audience: &str) -> Result<Claims, OidcError> {
         let claims = self.verify_present_claims(token, audience).await?;
         match ["iss", "aud", "exp", "sub"].into_iter().find(|name| !claims.contains_key(*name)) {
             Some(name) => Err(rejected(&format!("it lacks the claim {name}"))),

@@ -33,7 +33,7 @@ pub(crate) struct ApplicationReconciler {
 }
 
 impl ApplicationReconciler {
-    pub fn new(app: AppState, is_secured: bool) -> Self {
+    pub(crate) fn new(app: AppState, is_secured: bool) -> Self {
         // Flink's RPC deserializes what it receives, so an open port runs code for every account of the host.
         let has_key = !app.options.secrets_key_file.as_os_str().is_empty();
         let issues_credentials = is_secured || (has_key && !app.options.insecure);

@@ -25,7 +25,7 @@ const COMPARE_EVERY: Duration = Duration::from_secs(1);
 const READ_EVERY: Duration = Duration::from_secs(30);
 
 /// Runs until the future is dropped.
-pub async fn run(app: AppState, views: watch::Receiver<View>) {
+pub(crate) async fn run(app: AppState, views: watch::Receiver<View>) {
     let retention = Retention::new(DEPARTED_RETENTION);
     let (mut known, mut due) = (BTreeSet::new(), Instant::now() + READ_EVERY);
     // Lists the reconciler before its first round.

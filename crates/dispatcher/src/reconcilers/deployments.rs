@@ -28,7 +28,7 @@ pub(crate) struct DeploymentReconciler {
 }
 
 impl DeploymentReconciler {
-    pub fn new(app: AppState) -> Self {
+    pub(crate) fn new(app: AppState) -> Self {
         Self { app, deployments: Parsed::default(), planned: HashMap::new() }
     }
 

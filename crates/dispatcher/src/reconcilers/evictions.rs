@@ -43,7 +43,7 @@ pub(crate) struct Evictor {
 }
 
 impl Evictor {
-    pub fn new(app: AppState) -> Self {
+    pub(crate) fn new(app: AppState) -> Self {
         Self {
             app,
             nodes: Parsed::default(),

@@ -22,7 +22,7 @@ const MIN_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs until it is dropped.
-pub async fn run(app: AppState, metrics: HistoryMetrics) {
+pub(crate) async fn run(app: AppState, metrics: HistoryMetrics) {
     let (mut peers, mut budget) = (Peers::new(&app), Budget::default());
     let mut pause = MIN_INTERVAL;
     let history = app.rounds.of(NAME);

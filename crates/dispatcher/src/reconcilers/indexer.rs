@@ -24,7 +24,7 @@ const RECORDS_PER_SECOND: u64 = 10_000;
 const REST_FACTOR: u32 = 4;
 
 /// Runs until it is dropped.
-pub async fn run(app: AppState, metrics: HistoryMetrics) {
+pub(crate) async fn run(app: AppState, metrics: HistoryMetrics) {
     let (mut peers, mut indexer) = (Peers::new(&app), Indexer::default());
     let (mut due, mut backoff) = (Instant::now(), Policy::SESSION.start());
     let mut was_trusted = false;

@@ -20,7 +20,7 @@ pub(crate) struct Migrator {
 }
 
 impl Migrator {
-    pub fn new(app: AppState) -> Self {
+    pub(crate) fn new(app: AppState) -> Self {
         Self { app, session: None, migrations: Migrations::default() }
     }
 }

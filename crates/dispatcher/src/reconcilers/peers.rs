@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use crate::state::AppState;
 
 /// The registered processes, as of the last [`Peers::refresh`].
-pub struct Peers {
+pub(crate) struct Peers {
     views: watch::Receiver<View>,
     nodes: Parsed<NodeKey>,
     is_loaded: bool,
@@ -20,12 +20,12 @@ pub struct Peers {
 }
 
 impl Peers {
-    pub fn new(app: &AppState) -> Self {
+    pub(crate) fn new(app: &AppState) -> Self {
         Self { views: app.mirror.views(), nodes: Parsed::default(), is_loaded: false, selected: None }
     }
 
     /// Reads the latest view.
-    pub fn refresh(&mut self) {
+    pub(crate) fn refresh(&mut self) {
         let view = self.views.borrow().clone();
         self.is_loaded = view.revision() > 0;
         if self.nodes.update(&view).is_empty() {
@@ -38,17 +38,17 @@ impl Peers {
     }
 
     /// True if this dispatcher is the selected one.
-    pub fn is_selected(&self, app: &AppState) -> bool {
+    pub(crate) fn is_selected(&self, app: &AppState) -> bool {
         app.session.borrow().as_ref().is_some_and(|session| Some(&session.me) == self.selected.as_ref())
     }
 
     /// True if the watch cache knows that the indexes have no status.
-    pub fn lacks_index_status(&self) -> bool {
+    pub(crate) fn lacks_index_status(&self) -> bool {
         matches!(self.views.borrow().created_at(&IndexStatusKey::current()), Ok(None))
     }
 
     /// True if no dispatcher can be selected.
-    pub fn is_vacant(&self) -> bool {
+    pub(crate) fn is_vacant(&self) -> bool {
         self.is_loaded && self.selected.is_none()
     }
 }

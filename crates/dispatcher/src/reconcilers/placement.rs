@@ -27,7 +27,7 @@ use crate::state::secret_keys::SecretKeys;
 
 /// Places jobs without an owner on nodes.
 #[doc(alias("JobMasterPrimaryDispatcher", "ResourceManager"))]
-pub struct PlacementReconciler {
+pub(crate) struct PlacementReconciler {
     app: AppState,
     scheduler: Scheduler,
     /// The origin of the scheduler's monotonic clock.
@@ -47,7 +47,7 @@ pub struct PlacementReconciler {
 
 impl PlacementReconciler {
     /// Creates a reconciler that has not seen any record.
-    pub fn new(app: AppState) -> Self {
+    pub(crate) fn new(app: AppState) -> Self {
         let (started, keys) = (Instant::now(), SecretKeys::read(&app.options.secrets_key_file));
         let (scheduler, owners, cancels, forced) = Default::default();
         Self {

@@ -38,7 +38,7 @@ pub(crate) struct StatePruner {
 }
 
 impl StatePruner {
-    pub fn new(app: AppState) -> Self {
+    pub(crate) fn new(app: AppState) -> Self {
         Self {
             app,
             deployments: Parsed::default(),

@@ -29,7 +29,7 @@ const REST_FACTOR: u32 = 20;
 const IN_FLIGHT: usize = 8;
 
 /// Runs until it is dropped.
-pub async fn run(app: AppState) {
+pub(crate) async fn run(app: AppState) {
     let retention = Some(app.options.run_retention).filter(|retention| !retention.is_zero());
     let interval = retention.map_or(INTERVAL, |retention| (retention / 4).clamp(MIN_INTERVAL, INTERVAL));
     let (mut peers, mut holds) = (Peers::new(&app), Holds::default());

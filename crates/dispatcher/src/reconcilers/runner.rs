@@ -12,12 +12,16 @@ use crate::state::metrics::Reconciler as Label;
 
 /// Skips the record if `error` concerns only that record, so that the round continues. Returns any other error, which
 /// the next record would run into as well. After an internal error, or a rejection by the store, the round counts as failed.
-pub fn skip_record(report: &mut RoundReport, key: &impl TypedKey, error: ApiError) -> Result<(), ApiError> {
+pub(crate) fn skip_record(
+    report: &mut RoundReport,
+    key: &impl TypedKey,
+    error: ApiError,
+) -> Result<(), ApiError> {
     skip_key(report, key.encode(), error)
 }
 
 /// Like [`skip_record`], for a key of any kind.
-pub fn skip_key(report: &mut RoundReport, key: String, error: ApiError) -> Result<(), ApiError> {
+pub(crate) fn skip_key(report: &mut RoundReport, key: String, error: ApiError) -> Result<(), ApiError> {
     if !error.is_of_its_records() {
         return Err(error);
     }
@@ -31,7 +35,7 @@ pub fn skip_key(report: &mut RoundReport, key: String, error: ApiError) -> Resul
 }
 
 /// Runs `reconciler` until `shutdown`.
-pub async fn run<R: Reconciler>(
+pub(crate) async fn run<R: Reconciler>(
     app: AppState,
     reconciler: R,
     views: watch::Receiver<View>,

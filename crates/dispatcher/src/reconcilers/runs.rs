@@ -29,7 +29,7 @@ use crate::state::AppState;
 const IN_FLIGHT: usize = 64;
 
 /// Adopts runs without an owner, and advances the runs that this dispatcher owns.
-pub struct RunReconciler {
+pub(crate) struct RunReconciler {
     app: AppState,
     /// A run is parsed again when it is due, because very many may be waiting.
     runs: Changes<RunKey>,
@@ -59,7 +59,7 @@ struct Due {
 
 impl RunReconciler {
     /// Creates a reconciler that has not seen any record.
-    pub fn new(app: AppState) -> Self {
+    pub(crate) fn new(app: AppState) -> Self {
         Self {
             app,
             runs: Changes::default(),

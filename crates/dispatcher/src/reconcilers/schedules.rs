@@ -63,7 +63,7 @@ pub(crate) struct ScheduleReconciler {
 }
 
 impl ScheduleReconciler {
-    pub fn new(app: AppState, metrics: &Metrics) -> Self {
+    pub(crate) fn new(app: AppState, metrics: &Metrics) -> Self {
         let reconciler = Self {
             app,
             records: Changes::default(),

@@ -16,7 +16,7 @@ pub(crate) struct SecretSweeper {
 }
 
 impl SecretSweeper {
-    pub fn new(app: AppState) -> Self {
+    pub(crate) fn new(app: AppState) -> Self {
         Self { app }
     }
 }

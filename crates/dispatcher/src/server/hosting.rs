@@ -22,7 +22,7 @@ use crate::config::DispatcherOptions;
 use crate::server::registrar::Registrar;
 
 /// The dispatcher's registration, and its node if it hosts JobMasters.
-pub struct Hosting {
+pub(crate) struct Hosting {
     /// The current session, or `None` while the process is not registered.
     pub session: watch::Receiver<Option<Session>>,
     /// The JobMasters hosted here, with `single.enable = false`.
@@ -81,7 +81,7 @@ pub(crate) async fn start(
 }
 
 /// Returns the options of the node that a dispatcher embeds when it hosts JobMasters.
-pub fn node_options(options: &DispatcherOptions, host: HostConfig) -> NodeOptions {
+pub(crate) fn node_options(options: &DispatcherOptions, host: HostConfig) -> NodeOptions {
     NodeOptions {
         name: options.node_name.clone(),
         slots: options.slots,

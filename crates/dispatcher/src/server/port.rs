@@ -36,7 +36,7 @@ pub(super) struct RestPort {
 
 impl RestPort {
     /// Loads the TLS files. `options` must have passed their own check.
-    pub fn load(options: &DispatcherOptions, security: &SecurityOptions) -> Result<Self, ConfigError> {
+    pub(crate) fn load(options: &DispatcherOptions, security: &SecurityOptions) -> Result<Self, ConfigError> {
         let protection = PortSecurity::load(security, Role::Dispatcher, LISTENER, options.listen_rest)?;
         let advertised = PublicUrl::parse_as(&options.advertise_rest, protection.security.scheme()).ok();
         match &advertised {
@@ -51,13 +51,13 @@ impl RestPort {
     }
 
     /// Returns the advertised URL of the port that listens on `address`.
-    pub fn url(&self, address: SocketAddr) -> PublicUrl {
+    pub(crate) fn url(&self, address: SocketAddr) -> PublicUrl {
         let own = || PublicUrl::of_address(address, self.protection.security.calls_use_tls());
         self.advertised.clone().unwrap_or_else(own)
     }
 
     /// Puts the browser guard in front of `service`.
-    pub fn guard(&self, service: RestService) -> RestService {
+    pub(crate) fn guard(&self, service: RestService) -> RestService {
         let urls: Vec<_> = self.advertised.iter().chain(&self.public).cloned().collect();
         let guard = self.protection.guard.clone();
         let guard = urls.iter().fold(guard, |guard, url| guard.advertising(&url.absolute()));

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 /// The task that maintains a dispatcher's registration.
-pub struct Registrar {
+pub(crate) struct Registrar {
     /// The client of the store.
     pub kv: Arc<dyn Kv>,
     /// The dispatcher's `node.name`.

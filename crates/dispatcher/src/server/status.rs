@@ -58,11 +58,6 @@ impl StatusService {
         status::is_status_path(path)
     }
 
-    /// True if the request may wait for a change, and so take long without using the CPU.
-    pub fn is_long_poll(request: &Request) -> bool {
-        status::is_long_poll(request)
-    }
-
     /// Returns the key ranges whose content a response may show.
     pub fn ranges() -> Vec<KeyRange> {
         Scope::namespaces(|kind| kind.rest >= Exposure::Status).ranges().to_vec()

@@ -20,7 +20,7 @@ pub(crate) async fn copies_for_submission(app: &AppState) -> Result<u32, ApiErro
 }
 
 /// Adds a `Warning` header (RFC 7234) if fewer than two nodes hold `what`.
-pub fn warn_if_under_replicated(mut response: Response, what: &str, holders: &[String]) -> Response {
+pub(crate) fn warn_if_under_replicated(mut response: Response, what: &str, holders: &[String]) -> Response {
     if let Some(text) = replication_warning(what, holders) {
         add_warning(&mut response, &text);
     }

@@ -24,9 +24,9 @@ use crate::services::holders::copies_for_submission;
 use crate::state::{AppState, Freshness};
 
 /// The path of the JAR in its package. It is fixed, because a user's file name may not be valid in a class path.
-pub const JAR_PATH: &str = "job.jar";
+pub(crate) const JAR_PATH: &str = "job.jar";
 /// The version of every package that is created from a JAR.
-pub const JAR_VERSION: &str = "1";
+pub(crate) const JAR_VERSION: &str = "1";
 /// The first four groups of a UUID, which have 74 variable bits. The last group has 48.
 const STEM_CHARS: usize = 24;
 /// How long to poll the store for the outcome of a deploy whose node did not respond, before the next node is tried.
@@ -36,7 +36,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The package that stores an uploaded JAR.
 #[derive(Debug, Clone)]
-pub struct JarPackage {
+pub(crate) struct JarPackage {
     /// The random part of the package name and of the JAR id.
     pub uuid: String,
     /// The package's name, version and operation id.
@@ -46,7 +46,7 @@ pub struct JarPackage {
 }
 
 /// Returns a random (version 4) UUID.
-pub fn random_uuid() -> String {
+pub(crate) fn random_uuid() -> String {
     format_uuid(rand::random())
 }
 
@@ -67,7 +67,7 @@ pub(crate) fn upload_stem(key: &str, file: &SpooledFile, actor: &Actor) -> Strin
 }
 
 /// Returns the id of the package that stores a JAR.
-pub fn jar_unit(uuid: &str) -> Result<UnitId, ApiError> {
+pub(crate) fn jar_unit(uuid: &str) -> Result<UnitId, ApiError> {
     Ok(UnitId::new(&format!("{JAR_UNIT_PREFIX}{uuid}"), JAR_VERSION)?)
 }
 
@@ -237,7 +237,7 @@ fn node_error(name: &str, response: &NodeResponse) -> RestError {
 }
 
 /// Extracts the error message from a node's response.
-pub fn text_of(body: &Value) -> String {
+pub(crate) fn text_of(body: &Value) -> String {
     let first = body.get("errors").and_then(|errors| errors.get(0)).or_else(|| body.get("error"));
     match first.unwrap_or(body) {
         Value::String(text) => text.clone(),

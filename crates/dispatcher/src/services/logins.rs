@@ -40,7 +40,7 @@ pub(crate) struct Login {
 }
 
 impl Login {
-    pub fn token(&self) -> SessionToken {
+    pub(crate) fn token(&self) -> SessionToken {
         SessionToken {
             token: self.secret.expose().to_owned(),
             user: self.user.identity.user.clone(),

@@ -32,7 +32,7 @@ struct Node {
 }
 
 impl<'a> Inventory<'a> {
-    pub async fn take(app: &'a AppState, mut selection: Selection) -> Result<Self, ApiError> {
+    pub(crate) async fn take(app: &'a AppState, mut selection: Selection) -> Result<Self, ApiError> {
         // A write during the listing is then never older than the selection's limit.
         let now = app.clock.refresh().await?;
         (selection.now_ms, selection.steady_ms) = (now.date_ms, now.steady_ms);
@@ -41,7 +41,7 @@ impl<'a> Inventory<'a> {
         Ok(Self { app, node, listing, views: vec![before, read_records(app).await?], selection })
     }
 
-    pub fn report(&self) -> Result<StateReport, ApiError> {
+    pub(crate) fn report(&self) -> Result<StateReport, ApiError> {
         let visible = self.app.restrict(self.views[1].clone());
         let mut report = StateReport {
             directory: self.listing.directory.clone(),
@@ -59,7 +59,7 @@ impl<'a> Inventory<'a> {
     }
 
     /// Deletes the unused entries, and reports each as deleted or failed.
-    pub async fn prune(mut self) -> Result<StateReport, ApiError> {
+    pub(crate) async fn prune(mut self) -> Result<StateReport, ApiError> {
         let mut chosen = unused(&self.rows()?);
         if chosen.is_empty() {
             return self.report();

@@ -37,7 +37,7 @@ pub(crate) async fn while_cached_in_progress(
 }
 
 /// Evaluates `check` on the scope until it returns a value. Returns `None` at the deadline or at shutdown.
-pub async fn wait_until<T>(
+pub(crate) async fn wait_until<T>(
     app: &AppState,
     scope: Scope,
     deadline: Instant,

@@ -7,7 +7,7 @@ use http::{HeaderValue, header};
 const MAX_TEXT_BYTES: usize = 400;
 
 /// Appends a warning with code 199, "miscellaneous". Characters outside printable ASCII become `?`.
-pub fn add_warning(response: &mut Response, text: &str) {
+pub(crate) fn add_warning(response: &mut Response, text: &str) {
     let printable = text.chars().map(|c| if matches!(c, ' '..='~') { c } else { '?' });
     let text: String = printable.take(MAX_TEXT_BYTES).collect();
     let quoted = text.replace('\\', "\\\\").replace('"', "\\\"");

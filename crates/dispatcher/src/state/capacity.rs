@@ -43,7 +43,7 @@ pub(crate) enum Caller {
 
 impl Caller {
     /// Returns the caller of a request that has passed access control.
-    pub fn of(request: &Request) -> Self {
+    pub(crate) fn of(request: &Request) -> Self {
         let extensions = request.extensions();
         if let Some(name) = extensions.get::<Actor>().and_then(Actor::name) {
             return Self::User(name.to_owned());
@@ -74,7 +74,7 @@ pub(crate) struct Pool {
 
 impl Pool {
     /// `what` names the requests in a rejection.
-    pub fn new(work: Work, permits: usize, what: &str, wait: Duration) -> Self {
+    pub(crate) fn new(work: Work, permits: usize, what: &str, wait: Duration) -> Self {
         let (gate, wait) = (Gate::new(permits, permits.div_ceil(SPARE_DIVISOR)), Wait::at_most(wait));
         Self { gate, wait, work, limit: format!("{permits} {what}") }
     }
@@ -89,7 +89,7 @@ pub(crate) struct Capacity {
 }
 
 impl Capacity {
-    pub fn new(max_submissions: u32, overload: Overload) -> Self {
+    pub(crate) fn new(max_submissions: u32, overload: Overload) -> Self {
         let submissions = "submissions (run.submit.concurrent)";
         Self {
             submissions: Pool::new(Work::Submission, max_submissions as usize, submissions, SUBMISSION_WAIT),

@@ -32,7 +32,7 @@ pub(crate) struct Confirmations(Mutex<HashMap<String, Latest>>);
 
 impl Confirmations {
     /// Returns the outcome of a recent confirmation of the package, or else that of `confirm`.
-    pub async fn recent_or<E>(
+    pub(crate) async fn recent_or<E>(
         &self,
         op: &str,
         confirm: impl Future<Output = Result<bool, E>>,

@@ -17,7 +17,7 @@ pub(crate) type Hashes = Arc<HashSet<String>>;
 pub(crate) struct FileLists(Mutex<VecDeque<(String, Hashes)>>);
 
 impl FileLists {
-    pub fn get(&self, digest: &str) -> Option<Hashes> {
+    pub(crate) fn get(&self, digest: &str) -> Option<Hashes> {
         let mut lists = self.0.lock();
         let position = lists.iter().position(|(known, _)| known == digest)?;
         let (digest, hashes) = lists.remove(position)?;
@@ -25,7 +25,7 @@ impl FileLists {
         Some(hashes)
     }
 
-    pub fn insert(&self, digest: &str, hashes: Hashes) {
+    pub(crate) fn insert(&self, digest: &str, hashes: Hashes) {
         let mut lists = self.0.lock();
         lists.retain(|(known, _)| known != digest);
         lists.push_front((digest.to_owned(), hashes));

@@ -14,7 +14,7 @@ struct Kind {
 
 /// One dispatcher at a time does this work. The gauges of the others are 0. Clones share the metrics.
 #[derive(Debug, Clone, Default)]
-pub struct HistoryMetrics {
+pub(crate) struct HistoryMetrics {
     bytes: Gauge,
     limit_bytes: Gauge,
     expired: Family<Kind, Counter>,
@@ -26,7 +26,7 @@ pub struct HistoryMetrics {
 
 impl HistoryMetrics {
     /// Registers the metrics with the prefix `metastore_dispatcher`.
-    pub fn register(&self, registry: &mut Registry) {
+    pub(crate) fn register(&self, registry: &mut Registry) {
         let registry = registry.sub_registry_with_prefix("metastore_dispatcher");
         registry.register("history_bytes", "Estimated size of the run history", self.bytes.clone());
         registry.register("history_limit_bytes", "Limit of the run history", self.limit_bytes.clone());
@@ -42,7 +42,7 @@ impl HistoryMetrics {
     }
 
     /// Records one round of the history budget.
-    pub fn record(&self, round: &Enforced) {
+    pub(crate) fn record(&self, round: &Enforced) {
         let gauge = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
         self.bytes.set(gauge(round.estimate));
         self.limit_bytes.set(gauge(round.limit.unwrap_or(0)));

@@ -13,7 +13,7 @@ use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 
 /// The parsed jobs of one view.
 #[derive(Default)]
-pub struct JobSnapshot {
+pub(crate) struct JobSnapshot {
     view: View,
     jobs: Parsed<JobKey>,
     /// The user of each job that has not started, and the number of such jobs of each user.
@@ -54,7 +54,7 @@ impl JobSnapshot {
     }
 
     /// Returns the view that the jobs were parsed from. It also has the nodes, owners and cancel requests.
-    pub fn view(&self) -> &View {
+    pub(crate) fn view(&self) -> &View {
         &self.view
     }
 
@@ -63,28 +63,28 @@ impl JobSnapshot {
     }
 
     /// Iterates over the jobs in the order of their ids.
-    pub fn iter(&self) -> impl Iterator<Item = (&JobId, &Arc<Stored<Job>>)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&JobId, &Arc<Stored<Job>>)> {
         self.jobs.iter().map(|(key, job)| (&key.job, job))
     }
 
     /// Returns each job with its owner, oldest first.
-    pub fn joined(&self) -> Result<Vec<JobView>, Rejection> {
+    pub(crate) fn joined(&self) -> Result<Vec<JobView>, Rejection> {
         jobs_among(&self.view, self.iter().map(|(id, job)| (id.clone(), job.clone())))
     }
 
     /// Counts the slots of every live node.
-    pub fn slots(&self) -> Result<BTreeMap<NodeRef, NodeSlots>, Rejection> {
+    pub(crate) fn slots(&self) -> Result<BTreeMap<NodeRef, NodeSlots>, Rejection> {
         count_slots(&self.view, self.iter().map(|(id, job)| (id, &job.value)))
     }
 }
 
 /// The most recent [`JobSnapshot`]. Clones share it.
 #[derive(Clone, Default)]
-pub struct JobCache(Arc<RwLock<JobSnapshot>>);
+pub(crate) struct JobCache(Arc<RwLock<JobSnapshot>>);
 
 impl JobCache {
     /// Returns the jobs of this view or a later one. Do not hold the guard across an await: it blocks all updates.
-    pub async fn at(&self, view: View) -> OwnedRwLockReadGuard<JobSnapshot> {
+    pub(crate) async fn at(&self, view: View) -> OwnedRwLockReadGuard<JobSnapshot> {
         let snapshot = self.0.clone().read_owned().await;
         if snapshot.view.revision() >= view.revision() {
             return snapshot;

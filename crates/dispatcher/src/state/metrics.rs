@@ -7,14 +7,14 @@ use prometheus_client::registry::Registry;
 
 /// The label for the outcome of a run request.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub struct Outcome {
+pub(crate) struct Outcome {
     /// `accepted`, `repeated`, `refused`, `limited` or `unknown`.
     pub outcome: &'static str,
 }
 
 /// The label that identifies a reconciler.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub struct Reconciler {
+pub(crate) struct Reconciler {
     /// `runs`, `placement` or `packages`.
     pub name: &'static str,
 }
@@ -24,7 +24,7 @@ const RECONCILERS: [&str; 3] = ["runs", "placement", "packages"];
 
 /// The dispatcher's counters. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub struct DispatcherMetrics {
+pub(crate) struct DispatcherMetrics {
     /// Run requests by outcome.
     pub runs: Family<Outcome, Counter>,
     /// JARs uploaded.
@@ -39,7 +39,7 @@ pub struct DispatcherMetrics {
 
 impl DispatcherMetrics {
     /// Registers the counters with the prefix `metastore_dispatcher`.
-    pub fn register(&self, registry: &mut Registry) {
+    pub(crate) fn register(&self, registry: &mut Registry) {
         let registry = registry.sub_registry_with_prefix("metastore_dispatcher");
         registry.register("run_requests", "Run requests by outcome", self.runs.clone());
         registry.register("jar_uploads", "JARs uploaded", self.uploads.clone());
@@ -61,7 +61,7 @@ impl DispatcherMetrics {
     }
 
     /// Counts a run request.
-    pub fn run(&self, outcome: &'static str) {
+    pub(crate) fn run(&self, outcome: &'static str) {
         self.runs.get_or_create(&Outcome { outcome }).inc();
     }
 }

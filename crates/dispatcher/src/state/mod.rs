@@ -60,7 +60,7 @@ use crate::state::teams::TeamCache;
 
 /// The state that handlers and reconcilers work with. Clones share it.
 #[derive(Clone)]
-pub struct AppState {
+pub(crate) struct AppState {
     /// The client of the store.
     pub kv: Arc<dyn Kv>,
     /// The client for the steps that every run takes, which share requests during a burst.
@@ -123,7 +123,7 @@ pub struct AppState {
 
 /// Whether a read may be stale.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Freshness {
+pub(crate) enum Freshness {
     /// The read reflects every write that completed before the request arrived.
     Linearizable,
     /// Any replica may serve the read from its local state.
@@ -132,7 +132,7 @@ pub enum Freshness {
 
 impl Freshness {
     /// Returns the freshness that the query parameter `stale` selects.
-    pub fn of(query: &flink_rest::query::Query) -> Self {
+    pub(crate) fn of(query: &flink_rest::query::Query) -> Self {
         if query.flag("stale") { Self::Stale } else { Self::Linearizable }
     }
 }
@@ -144,17 +144,21 @@ impl AppState {
     }
 
     /// Reads a scope as of one revision.
-    pub async fn view(&self, scope: Scope, freshness: Freshness) -> Result<View, KvError> {
+    pub(crate) async fn view(&self, scope: Scope, freshness: Freshness) -> Result<View, KvError> {
         Ok(self.read(&*self.kv, scope, freshness, None).await?.0)
     }
 
     /// Reads a scope and counts the keys of a range, linearizably and at one revision.
-    pub async fn view_and_count(&self, scope: Scope, counted: KeyRange) -> Result<(View, i64), KvError> {
+    pub(crate) async fn view_and_count(
+        &self,
+        scope: Scope,
+        counted: KeyRange,
+    ) -> Result<(View, i64), KvError> {
         self.read(&*self.batched, scope, Freshness::Linearizable, Some(counted)).await
     }
 
     /// Reads one batch of a long range.
-    pub async fn piece(&self, request: RangeRequest) -> Result<Revisioned<RangeReply>, KvError> {
+    pub(crate) async fn piece(&self, request: RangeRequest) -> Result<Revisioned<RangeReply>, KvError> {
         with_deadline(self.kv.range(request)).await
     }
 
@@ -185,7 +189,7 @@ impl AppState {
     }
 
     /// Reads a scope, linearizably.
-    pub async fn fresh(&self, scope: Scope) -> Result<View, KvError> {
+    pub(crate) async fn fresh(&self, scope: Scope) -> Result<View, KvError> {
         self.view(scope, Freshness::Linearizable).await
     }
 
@@ -237,7 +241,7 @@ impl AppState {
 
     /// Returns the live nodes in random order. Drained nodes come later, and those with a full disk last.
     /// A dispatcher that is cut off from them fails at once, instead of timing out on each.
-    pub async fn live_servers(&self) -> Result<Vec<(String, Stored<Node>)>, ApiError> {
+    pub(crate) async fn live_servers(&self) -> Result<Vec<(String, Stored<Node>)>, ApiError> {
         let view = self.fresh(Scope::registration()).await?;
         // No node can register then, and the advice to start one would be wrong.
         refuse_if_frozen(&view)?;
@@ -256,7 +260,7 @@ impl AppState {
     }
 
     /// Returns the current session. Fails with 503 while this dispatcher is not registered.
-    pub fn session(&self) -> Result<Session, RestError> {
+    pub(crate) fn session(&self) -> Result<Session, RestError> {
         self.session.borrow().clone().ok_or_else(|| {
             error::of_store(&KvError::NotSent("this dispatcher is not registered yet".to_owned()))
         })
@@ -280,14 +284,14 @@ impl AppState {
     }
 
     /// Waits up to [`SESSION_WAIT`] for a session other than `lost`.
-    pub async fn session_changed(&self, lost: &Session) {
+    pub(crate) async fn session_changed(&self, lost: &Session) {
         let mut session = self.session.clone();
         let is_other = |now: &Option<Session>| now.as_ref().is_some_and(|now| now != lost);
         let _ = tokio::time::timeout(SESSION_WAIT, session.wait_for(is_other)).await;
     }
 
     /// Fails with 429 if the number of runs in progress has reached `run.queue.max`.
-    pub fn check_queue(&self, in_progress: u64) -> Result<(), RestError> {
+    pub(crate) fn check_queue(&self, in_progress: u64) -> Result<(), RestError> {
         if !self.queue.is_full(in_progress) {
             return Ok(());
         }
@@ -295,14 +299,14 @@ impl AppState {
     }
 
     /// Returns the 429 for a submission that `run.queue.max` rejects.
-    pub fn queue_is_full(&self, reason: &str) -> RestError {
+    pub(crate) fn queue_is_full(&self, reason: &str) -> RestError {
         let text =
             format!("{reason}, and the limit run.queue.max is reached; try again when some have completed");
         error::retry_later(RestError::new(http::StatusCode::TOO_MANY_REQUESTS, text))
     }
 
     /// Fails with 403 if `web.submit.enable` is false.
-    pub fn check_submit_enabled(&self) -> Result<(), RestError> {
+    pub(crate) fn check_submit_enabled(&self) -> Result<(), RestError> {
         if self.options.web_submit {
             return Ok(());
         }

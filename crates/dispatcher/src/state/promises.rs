@@ -13,12 +13,12 @@ pub(crate) struct PromiseLog {
 
 impl PromiseLog {
     /// Call it once every earlier process with this witness id is dead.
-    pub fn new(witness_id: String) -> Self {
+    pub(crate) fn new(witness_id: String) -> Self {
         Self { promises: Mutex::new(Promises::new(witness_id)), started: Instant::now() }
     }
 
     /// Calls `action` with the promises and the current time.
-    pub fn with<T>(&self, action: impl FnOnce(&mut Promises, u64) -> T) -> T {
+    pub(crate) fn with<T>(&self, action: impl FnOnce(&mut Promises, u64) -> T) -> T {
         let mut promises = self.promises.lock();
         action(&mut promises, self.started.elapsed().as_millis() as u64)
     }

@@ -24,7 +24,7 @@ pub(crate) struct Quota(Mutex<Option<(Instant, Option<Usage>)>>);
 
 impl Quota {
     /// Fails with 507 if the store is nearly full. It passes if the store does not report its usage.
-    pub async fn check(&self, kv: &dyn Kv) -> Result<(), RestError> {
+    pub(crate) async fn check(&self, kv: &dyn Kv) -> Result<(), RestError> {
         let Some(Usage { used, quota, .. }) = self.usage(kv).await.filter(|usage| usage.used > limit(*usage))
         else {
             return Ok(());

@@ -1,10 +1,10 @@
 //! Holds the shared leases that expire the records of finished runs and jobs.
 
-pub use cluster_member::retention::Retention;
+pub(crate) use cluster_member::retention::Retention;
 
 /// The retention periods of the records that expire.
 #[derive(Debug)]
-pub struct Retentions {
+pub(crate) struct Retentions {
     /// `run.retention`, for completed runs.
     pub run: Retention,
     /// `run.token-retention`, for the tokens that reserve trigger ids.

@@ -21,7 +21,7 @@ struct Permits {
 
 /// This dispatcher's share of enforcing `run.queue.max`.
 #[derive(Debug)]
-pub struct RunQueue {
+pub(crate) struct RunQueue {
     limit: u64,
     permits: watch::Sender<Permits>,
     turn: Mutex<()>,
@@ -33,7 +33,7 @@ pub struct RunQueue {
 
 /// The number of runs in progress, as read from the store.
 #[derive(Debug, Clone, Copy)]
-pub struct RunCount {
+pub(crate) struct RunCount {
     /// The runs that have an owner, including hidden ones.
     pub in_progress: u64,
     /// The permits that were returned before the read. Their runs are included in `in_progress`.
@@ -42,11 +42,11 @@ pub struct RunCount {
 
 /// The right to store one run. Dropping the permit returns it.
 #[derive(Debug)]
-pub struct Permit<'a>(&'a RunQueue);
+pub(crate) struct Permit<'a>(&'a RunQueue);
 
 impl RunQueue {
     /// Creates a queue for up to `limit` runs. 0 means no limit.
-    pub fn new(limit: u64) -> Self {
+    pub(crate) fn new(limit: u64) -> Self {
         Self {
             limit,
             permits: watch::Sender::new(Permits::default()),
@@ -57,17 +57,17 @@ impl RunQueue {
     }
 
     /// Returns the number of permits returned so far. Read it before counting the runs in the store.
-    pub fn returned(&self) -> u64 {
+    pub(crate) fn returned(&self) -> u64 {
         self.permits.borrow().returned
     }
 
     /// Returns true if `in_progress` has reached the limit.
-    pub fn is_full(&self, in_progress: u64) -> bool {
+    pub(crate) fn is_full(&self, in_progress: u64) -> bool {
         self.limit > 0 && in_progress >= self.limit
     }
 
     /// Returns a permit if the queue is certain to have capacity.
-    pub fn enter(&self, counted: &RunCount) -> Option<Permit<'_>> {
+    pub(crate) fn enter(&self, counted: &RunCount) -> Option<Permit<'_>> {
         let is_issued = self.permits.send_if_modified(|permits| {
             // The runs that were in flight when the store counted, and those that arrived later.
             let not_counted = permits.issued - counted.returned;
@@ -79,7 +79,7 @@ impl RunQueue {
     }
 
     /// Serializes the requests that got no permit and must count again.
-    pub async fn turn(&self) -> MutexGuard<'_, ()> {
+    pub(crate) async fn turn(&self) -> MutexGuard<'_, ()> {
         self.turn.lock().await
     }
 
@@ -98,7 +98,7 @@ impl RunQueue {
     }
 
     /// Waits until a permit is returned after this count.
-    pub async fn returned_after(&self, counted: &RunCount) {
+    pub(crate) async fn returned_after(&self, counted: &RunCount) {
         // The sender lives as long as the queue.
         let _ = self.permits.subscribe().wait_for(|permits| permits.returned > counted.returned).await;
     }

@@ -12,7 +12,7 @@ use tls_kit::secrets::{self, KeyRing};
 pub(crate) struct SecretKeys(Result<KeyRing, String>);
 
 impl SecretKeys {
-    pub fn read(file: &Path) -> Self {
+    pub(crate) fn read(file: &Path) -> Self {
         if file.as_os_str().is_empty() {
             return Self(Err(
                 "the dispatcher has no secrets.key-file: create one with metactl secret key add".to_owned(),
@@ -23,12 +23,12 @@ impl SecretKeys {
         Self(ring.map_err(|reason| format!("secrets.key-file {}: {reason}", file.display())))
     }
 
-    pub fn ring(&self) -> Result<&KeyRing, String> {
+    pub(crate) fn ring(&self) -> Result<&KeyRing, String> {
         self.0.as_ref().map_err(Clone::clone)
     }
 
     /// Encrypts the value of the secret with this name, under the newest key.
-    pub fn encrypt(&self, name: &str, value: &[u8]) -> Result<Encrypted, String> {
+    pub(crate) fn encrypt(&self, name: &str, value: &[u8]) -> Result<Encrypted, String> {
         let (key_id, ciphertext) =
             self.ring()?.encrypt(original_name(name), value).map_err(|error| error.to_string())?;
         Ok(Encrypted { key_id, ciphertext })

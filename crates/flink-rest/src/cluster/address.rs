@@ -10,7 +10,7 @@ pub(super) struct Address(Url);
 
 impl Address {
     /// Parses `HOST:PORT` or `http[s]://[USER:PASSWORD@]HOST[:PORT][/PREFIX]`.
-    pub fn parse(text: &str) -> Result<Self, &'static str> {
+    pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
         let text = text.trim();
         let whole = if text.contains("://") { text.to_owned() } else { format!("http://{text}") };
         let url = Url::parse(&whole).ok().filter(|url| url.host_str().is_some());
@@ -25,7 +25,7 @@ impl Address {
     }
 
     /// Parses every address. The error identifies the invalid one without its credentials.
-    pub fn parse_all(texts: &[String]) -> Result<Vec<Self>, String> {
+    pub(crate) fn parse_all(texts: &[String]) -> Result<Vec<Self>, String> {
         // A comma in a password splits it over several list items, so no item is safe to show.
         let is_secret = texts.iter().any(|text| text.contains('@'));
         let parse = |(index, text): (usize, &String)| {
@@ -38,34 +38,34 @@ impl Address {
     }
 
     /// `HOST:PORT`.
-    pub fn authority(&self) -> String {
+    pub(crate) fn authority(&self) -> String {
         format!("{}:{}", self.0.host_str().unwrap_or_default(), self.0.port_or_known_default().unwrap_or(80))
     }
 
     /// The path prefix without a trailing slash; empty if there is none.
-    pub fn prefix(&self) -> &str {
+    pub(crate) fn prefix(&self) -> &str {
         self.0.path().trim_end_matches('/')
     }
 
-    pub fn is_https(&self) -> bool {
+    pub(crate) fn is_https(&self) -> bool {
         self.0.scheme() == "https"
     }
 
-    pub fn has_origin_of(&self, url: &Url) -> bool {
+    pub(crate) fn has_origin_of(&self, url: &Url) -> bool {
         url.origin() == self.0.origin()
     }
 
-    pub fn has_credentials(&self) -> bool {
+    pub(crate) fn has_credentials(&self) -> bool {
         !self.0.username().is_empty() || self.0.password().is_some()
     }
 
     /// The URL of a route, with the credentials. `reqwest` moves them into an `Authorization` header.
-    pub fn url(&self, path: &str) -> String {
+    pub(crate) fn url(&self, path: &str) -> String {
         format!("{}{path}", self.0.as_str().trim_end_matches('/'))
     }
 
     /// The route and query that a URL names, if it is below this address.
-    pub fn route_of(&self, url: &Url) -> Option<String> {
+    pub(crate) fn route_of(&self, url: &Url) -> Option<String> {
         let path = url.path().strip_prefix(self.prefix()).filter(|_| self.has_origin_of(url))?;
         let path = if path.is_empty() { "/" } else { path };
         let query = url.query().map(|query| format!("?{query}")).unwrap_or_default();

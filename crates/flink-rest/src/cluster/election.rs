@@ -14,7 +14,7 @@ pub(super) struct Election {
 }
 
 impl Election {
-    pub fn leader(&self) -> Result<Address, ClusterError> {
+    pub(crate) fn leader(&self) -> Result<Address, ClusterError> {
         let leader = self.leader.read().unwrap_or_else(PoisonError::into_inner).clone();
         leader.map_err(|reason| ClusterError::Silent(format!("cluster {}: {reason}", self.cluster_id)))
     }

@@ -50,6 +50,7 @@ impl Cluster {
         Ok(settings.into_iter().map(|setting| (setting.key, setting.value)).collect())
     }
 
+    /// Returns the number of task slots that no job uses.
     pub async fn free_slots(&self) -> Result<u32, ClusterError> {
         required(self.read::<ClusterOverview>("/overview").await?.slots_available, "number of free slots")
     }
@@ -79,6 +80,7 @@ impl Cluster {
         Ok(self.read::<JobList>("/jobs").await?.jobs.into_iter().map(|job| (job.id, job.status)).collect())
     }
 
+    /// Lists the jobs that the cluster remembers, also those that have ended.
     pub async fn job_overviews(&self) -> Result<Vec<JobOverview>, ClusterError> {
         Ok(self.read::<JobsOverview>("/jobs/overview").await?.jobs)
     }
@@ -92,6 +94,7 @@ impl Cluster {
         }
     }
 
+    /// Returns a job's state and its vertices.
     pub async fn job_details(&self, job: &str) -> Result<JobDetails, ClusterError> {
         self.read(&format!("/jobs/{job}")).await
     }
@@ -131,6 +134,7 @@ impl Cluster {
         Ok(of_cluster.is_none_or(|name| name.to_ascii_lowercase().starts_with("exponential")))
     }
 
+    /// Returns the parallel instances of a vertex.
     pub async fn subtasks(&self, job: &str, vertex: &str) -> Result<Vec<Subtask>, ClusterError> {
         Ok(self.read::<VertexDetails>(&format!("/jobs/{job}/vertices/{vertex}")).await?.subtasks)
     }
@@ -166,6 +170,7 @@ impl Cluster {
         self.find(&format!("/jobs/{job}/checkpoints")).await
     }
 
+    /// Returns the statistics of one checkpoint, while it is in Flink's history.
     pub async fn checkpoint_details(&self, job: &str, id: u64) -> Result<Checkpoint, ClusterError> {
         self.read(&format!("/jobs/{job}/checkpoints/details/{id}")).await
     }

@@ -7,7 +7,7 @@ use super::directory::{Directory, Entry};
 use super::manifest::Manifest;
 
 /// JARs under `lib/` that one JAR may contain. Each takes a file and a descriptor when the job runs.
-pub const MAX_NESTED_JARS: usize = 4096;
+pub(crate) const MAX_NESTED_JARS: usize = 4096;
 pub(super) const MANIFEST_PATH: &str = "META-INF/MANIFEST.MF";
 
 /// An open JAR. Of entries with the same name, the last one counts, as in the JVM.

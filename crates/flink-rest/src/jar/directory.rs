@@ -49,7 +49,7 @@ pub(super) struct Entry {
 
 impl Directory {
     /// Searches backwards for the end record. A comment, and data after it, may contain its signature too.
-    pub fn locate(file: &mut (impl Read + Seek)) -> io::Result<Self> {
+    pub(crate) fn locate(file: &mut (impl Read + Seek)) -> io::Result<Self> {
         let length = file.seek(SeekFrom::End(0))?;
         let tail_start = file.seek(SeekFrom::Start(length.saturating_sub(END_SEARCH_BYTES)))?;
         let mut tail = Vec::new();
@@ -93,7 +93,11 @@ impl Directory {
     }
 
     /// Calls `visit` with the name of each entry. Ignores the declared count, which old tools let overflow.
-    pub fn scan(self, file: &mut (impl Read + Seek), mut visit: impl FnMut(&[u8], Entry)) -> io::Result<()> {
+    pub(crate) fn scan(
+        self,
+        file: &mut (impl Read + Seek),
+        mut visit: impl FnMut(&[u8], Entry),
+    ) -> io::Result<()> {
         if self.bytes > MAX_DIRECTORY_BYTES {
             return Err(invalid("its central directory exceeds 2 GiB"));
         }
@@ -127,7 +131,7 @@ impl Directory {
 
 impl Entry {
     /// Opens the content as it is stored. Like the JVM, this trusts the directory over the local header.
-    pub fn open_compressed<R: Read + Seek>(self, file: &mut R) -> io::Result<io::Take<&mut R>> {
+    pub(crate) fn open_compressed<R: Read + Seek>(self, file: &mut R) -> io::Result<io::Take<&mut R>> {
         let header = record_at::<LOCAL_BYTES>(file, self.header_offset, LOCAL)
             .ok_or_else(|| invalid("its local header is corrupt"))?;
         file.seek(SeekFrom::Current((number(&header[26..28]) + number(&header[28..30])) as i64))?;
@@ -135,7 +139,7 @@ impl Entry {
     }
 
     /// Opens the content. Like the JVM, this verifies no checksum.
-    pub fn open<'a>(self, file: &'a mut (impl Read + Seek)) -> io::Result<Box<dyn Read + 'a>> {
+    pub(crate) fn open<'a>(self, file: &'a mut (impl Read + Seek)) -> io::Result<Box<dyn Read + 'a>> {
         let content = self.open_compressed(file)?;
         match self.method {
             STORED => Ok(Box::new(content)),

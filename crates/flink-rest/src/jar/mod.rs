@@ -12,7 +12,7 @@ mod write;
 
 use std::io::{Read, Seek};
 
-pub use archive::{Archive, MAX_NESTED_JARS, NestedJar, class_file};
+pub use archive::{Archive, NestedJar, class_file};
 pub use content::content_digest;
 pub use manifest::Manifest;
 pub use script::Script;

@@ -61,18 +61,18 @@ impl TaskStatus {
 
 /// `GET /jobs`. Its fields are required, because a job that is not listed counts as gone.
 #[derive(Debug, Deserialize)]
-pub struct JobList {
+pub(crate) struct JobList {
     pub jobs: Vec<ListedJob>,
 }
 
 #[derive(Debug, Deserialize)]
-pub struct ListedJob {
+pub(crate) struct ListedJob {
     pub id: String,
     pub status: JobStatus,
 }
 
 /// `GET /jobs/:jobid/resource-requirements`, by the id of the vertex.
-pub type ResourceRequirements = BTreeMap<String, VertexRequirements>;
+pub(crate) type ResourceRequirements = BTreeMap<String, VertexRequirements>;
 
 responses! {
     /// `GET /jobs/:id/config`.

@@ -13,10 +13,10 @@ use crate::package::error::StoreError;
 use crate::package::manifest::Manifest;
 
 /// Version of the descriptor's format.
-pub const DESCRIPTOR_VERSION: u32 = 1;
+pub(crate) const DESCRIPTOR_VERSION: u32 = 1;
 /// Version of a tentative descriptor. A binary that does not know tentative descriptors must reject it, because it
 /// would delete the user's files.
-pub const TENTATIVE_VERSION: u32 = 2;
+pub(crate) const TENTATIVE_VERSION: u32 = 2;
 /// Version of a descriptor whose manifest has modes, tentative or not. An older binary would ignore them.
 const MODES_VERSION: u32 = 3;
 

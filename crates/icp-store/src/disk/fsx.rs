@@ -11,15 +11,15 @@ use crate::package::digest::Digest;
 use crate::package::error::StoreError;
 
 /// Bytes read or written at a time.
-pub const CHUNK_BYTES: usize = 256 * 1024;
+pub(crate) const CHUNK_BYTES: usize = 256 * 1024;
 
-pub fn context(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StoreError {
+pub(crate) fn context(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StoreError {
     let path = path.to_path_buf();
     move |source| StoreError::Io { doing, path, source }
 }
 
 /// Creates a directory and its missing parents, and syncs the parent of each.
-pub fn create_dirs(dir: &Path) -> Result<(), StoreError> {
+pub(crate) fn create_dirs(dir: &Path) -> Result<(), StoreError> {
     if dir.is_dir() {
         return Ok(());
     }
@@ -33,22 +33,22 @@ pub fn create_dirs(dir: &Path) -> Result<(), StoreError> {
     dir.parent().map_or(Ok(()), sync_dir)
 }
 
-pub fn sync_dir(dir: &Path) -> Result<(), StoreError> {
+pub(crate) fn sync_dir(dir: &Path) -> Result<(), StoreError> {
     File::open(dir).and_then(|d| d.sync_all()).map_err(context("sync", dir))
 }
 
 /// Syncs every directory of a tree, deepest first. Its files are synced when they are written.
-pub fn sync_dirs_below(dir: &Path) -> Result<(), StoreError> {
+pub(crate) fn sync_dirs_below(dir: &Path) -> Result<(), StoreError> {
     for_each_subdir(dir, sync_dirs_below)?;
     sync_dir(dir)
 }
 
-pub fn read_dir(dir: &Path) -> Result<Vec<fs::DirEntry>, StoreError> {
+pub(crate) fn read_dir(dir: &Path) -> Result<Vec<fs::DirEntry>, StoreError> {
     fs::read_dir(dir).and_then(Iterator::collect).map_err(context("list", dir))
 }
 
 /// Like [`read_dir`], and empty if there is no such directory.
-pub fn read_dir_if_any(dir: &Path) -> Result<Vec<fs::DirEntry>, StoreError> {
+pub(crate) fn read_dir_if_any(dir: &Path) -> Result<Vec<fs::DirEntry>, StoreError> {
     match read_dir(dir) {
         Err(StoreError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         other => other,
@@ -56,7 +56,7 @@ pub fn read_dir_if_any(dir: &Path) -> Result<Vec<fs::DirEntry>, StoreError> {
 }
 
 /// Replaces a small file atomically and durably.
-pub fn write_atomically(path: &Path, content: &[u8]) -> Result<(), StoreError> {
+pub(crate) fn write_atomically(path: &Path, content: &[u8]) -> Result<(), StoreError> {
     let temporary = path.with_extension("tmp");
     let mut file = File::create(&temporary).map_err(context("create", &temporary))?;
     file.write_all(content).map_err(context("write", &temporary))?;
@@ -66,12 +66,12 @@ pub fn write_atomically(path: &Path, content: &[u8]) -> Result<(), StoreError> {
 }
 
 /// Creates a file that must not exist; a symbolic link in its place is never followed.
-pub fn create_new(path: &Path) -> Result<File, StoreError> {
+pub(crate) fn create_new(path: &Path) -> Result<File, StoreError> {
     OpenOptions::new().write(true).create_new(true).mode(0o644).open(path).map_err(context("create", path))
 }
 
 /// Renames `from`, and fails if `to` exists.
-pub fn rename_new(from: &Path, to: &Path) -> Result<(), StoreError> {
+pub(crate) fn rename_new(from: &Path, to: &Path) -> Result<(), StoreError> {
     match rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
         Ok(()) => Ok(()),
         Err(rustix::io::Errno::EXIST | rustix::io::Errno::NOTEMPTY) => Err(StoreError::Occupied(to.into())),
@@ -83,12 +83,12 @@ pub fn rename_new(from: &Path, to: &Path) -> Result<(), StoreError> {
     }
 }
 
-pub fn exists(path: &Path) -> bool {
+pub(crate) fn exists(path: &Path) -> bool {
     path.symlink_metadata().is_ok()
 }
 
 /// Creates a hard link, or a read-only copy if the file system does not support links or has reached its limit.
-pub fn link_or_copy(from: &Path, to: &Path) -> io::Result<()> {
+pub(crate) fn link_or_copy(from: &Path, to: &Path) -> io::Result<()> {
     match fs::hard_link(from, to) {
         Err(e) if e.kind() != io::ErrorKind::AlreadyExists && e.kind() != io::ErrorKind::NotFound => {
             let mut source = File::open(from)?;
@@ -101,17 +101,17 @@ pub fn link_or_copy(from: &Path, to: &Path) -> io::Result<()> {
     }
 }
 
-pub fn set_mode(path: &Path, mode: u32) -> Result<(), StoreError> {
+pub(crate) fn set_mode(path: &Path, mode: u32) -> Result<(), StoreError> {
     fs::set_permissions(path, Permissions::from_mode(mode)).map_err(context("set the mode of", path))
 }
 
 /// Sets the mode of every directory below `dir`, not of `dir` itself.
-pub fn set_dir_modes_below(dir: &Path, mode: u32) -> Result<(), StoreError> {
+pub(crate) fn set_dir_modes_below(dir: &Path, mode: u32) -> Result<(), StoreError> {
     for_each_subdir(dir, |below| set_dir_modes_below(below, mode).and_then(|()| set_mode(below, mode)))
 }
 
 /// Deletes a tree that the store owns, including read-only directories.
-pub fn delete_tree(dir: &Path) -> Result<(), StoreError> {
+pub(crate) fn delete_tree(dir: &Path) -> Result<(), StoreError> {
     if !exists(dir) {
         return Ok(());
     }
@@ -135,7 +135,7 @@ fn for_each_subdir(dir: &Path, visit: impl Fn(&Path) -> Result<(), StoreError>) 
 }
 
 /// Deletes a file, if it exists.
-pub fn delete_file(path: &Path) -> Result<(), StoreError> {
+pub(crate) fn delete_file(path: &Path) -> Result<(), StoreError> {
     match fs::remove_file(path) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(context("delete", path)(e)),
         _ => Ok(()),
@@ -143,18 +143,18 @@ pub fn delete_file(path: &Path) -> Result<(), StoreError> {
 }
 
 /// Opens an untrusted path for reading, without following a symbolic link or blocking on a FIFO.
-pub fn open_plain(path: &Path) -> Result<File, StoreError> {
+pub(crate) fn open_plain(path: &Path) -> Result<File, StoreError> {
     let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits() as i32;
     OpenOptions::new().read(true).custom_flags(flags).open(path).map_err(context("open", path))
 }
 
 /// Size and hash of a file, read once in bounded memory.
-pub fn hash_file(path: &Path) -> Result<(u64, Digest), StoreError> {
+pub(crate) fn hash_file(path: &Path) -> Result<(u64, Digest), StoreError> {
     hash_open(File::open(path).map_err(context("open", path))?, path)
 }
 
 /// Like [`hash_file`], for a file that is already open.
-pub fn hash_open(mut file: File, path: &Path) -> Result<(u64, Digest), StoreError> {
+pub(crate) fn hash_open(mut file: File, path: &Path) -> Result<(u64, Digest), StoreError> {
     let mut hasher = blake3::Hasher::new();
     let mut chunk = vec![0; CHUNK_BYTES];
     let mut size = 0;
@@ -169,7 +169,7 @@ pub fn hash_open(mut file: File, path: &Path) -> Result<(u64, Digest), StoreErro
 }
 
 /// Bytes an unprivileged process may still write on the file system of `path`.
-pub fn free_bytes(path: &Path) -> Result<u64, StoreError> {
+pub(crate) fn free_bytes(path: &Path) -> Result<u64, StoreError> {
     let stat = rustix::fs::statvfs(path).map_err(|e| context("get the free space of", path)(e.into()))?;
     Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
 }

@@ -92,10 +92,10 @@ pub fn check_id(id: &str) -> Result<(), PathError> {
 }
 
 /// Returns the operation id in the marker file of `dir`, if the store created the directory.
-pub fn marked_op(dir: &Path) -> Option<String> {
+pub(crate) fn marked_op(dir: &Path) -> Option<String> {
     let op = std::fs::read_to_string(dir.join(MARKER)).ok()?;
     (dir.file_name()?.to_str()? == op).then_some(op)
 }
 
 /// The file that marks a directory in `staging` or `trash` as the store's. It contains the directory's own name.
-pub const MARKER: &str = "op";
+pub(crate) const MARKER: &str = "op";

@@ -1,6 +1,6 @@
 //! Reads and writes the files of a work directory durably. The order of the writes is up to `store` and `adopt`.
 
-pub mod descriptor;
-pub mod fsx;
-pub mod layout;
-pub mod modes;
+pub(crate) mod descriptor;
+pub(crate) mod fsx;
+pub(crate) mod layout;
+pub(crate) mod modes;

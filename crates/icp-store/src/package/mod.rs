@@ -1,7 +1,7 @@
 //! Defines what a package is, apart from where it is stored: its manifest, its valid paths and their errors.
 
-pub mod digest;
-pub mod error;
-pub mod manifest;
-pub mod modes;
-pub mod paths;
+pub(crate) mod digest;
+pub(crate) mod error;
+pub(crate) mod manifest;
+pub(crate) mod modes;
+pub(crate) mod paths;

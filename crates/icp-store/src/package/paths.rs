@@ -42,7 +42,7 @@ pub fn check_path(path: &str) -> Result<(), PathError> {
 }
 
 /// Checks one path component. Package names and versions are also checked with it before they become directories.
-pub fn check_part(part: &str) -> Result<(), String> {
+pub(crate) fn check_part(part: &str) -> Result<(), String> {
     if part.is_empty() {
         return Err("it has an empty component".into());
     }
@@ -84,21 +84,21 @@ fn shorten(path: &str) -> String {
 
 /// Checks all paths of a package. Each must be valid and unique, no two files or directories may differ only in case,
 /// and no path may be both a file and a directory.
-pub fn check_tree<'a>(paths: impl IntoIterator<Item = &'a str>) -> Result<(), PathError> {
+pub(crate) fn check_tree<'a>(paths: impl IntoIterator<Item = &'a str>) -> Result<(), PathError> {
     let mut tree = Tree::default();
     paths.into_iter().try_for_each(|path| tree.add(path))
 }
 
 /// Checks a package's paths incrementally, so that an upload is rejected at its first invalid path.
 #[derive(Debug, Default)]
-pub struct Tree {
+pub(crate) struct Tree {
     /// Lower-case prefix -> the prefix as first seen, and whether it is a file.
     seen: HashMap<String, (String, bool)>,
 }
 
 impl Tree {
     /// Checks a file's path against those added before, and records it.
-    pub fn add(&mut self, path: &str) -> Result<(), PathError> {
+    pub(crate) fn add(&mut self, path: &str) -> Result<(), PathError> {
         self.add_entry(path, true)
     }
 

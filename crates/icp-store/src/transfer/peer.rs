@@ -100,7 +100,7 @@ impl Peers {
 
     /// Returns a clone that reports `address` with each download, so that the peer can send other nodes there.
     #[must_use]
-    pub fn serving_at(&self, address: &str) -> Self {
+    pub(crate) fn serving_at(&self, address: &str) -> Self {
         Self { own_address: HeaderValue::from_str(address).ok(), ..self.clone() }
     }
 

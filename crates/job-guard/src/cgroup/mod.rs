@@ -137,7 +137,7 @@ impl Group {
     }
 
     /// Opens the v2 group, if there is one, for use with `CLONE_INTO_CGROUP`.
-    pub fn door(&self) -> Option<OwnedFd> {
+    pub(crate) fn door(&self) -> Option<OwnedFd> {
         self.unified.as_ref().and_then(|directory| fs::File::open(directory).ok()).map(OwnedFd::from)
     }
 

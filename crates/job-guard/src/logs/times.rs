@@ -38,12 +38,12 @@ pub(super) struct TimeIndex {
 
 impl TimeIndex {
     /// Starts an empty index. The first entry replaces any earlier file.
-    pub fn new(dir: &Path, name: &str) -> Self {
+    pub(crate) fn new(dir: &Path, name: &str) -> Self {
         Self { path: path(dir, name), entries: Vec::new(), stored: None }
     }
 
     /// Records that the line at `offset` gets output now. While the clock is behind the last entry, that entry grows.
-    pub fn note(&mut self, now_ms: u64, offset: u64) {
+    pub(crate) fn note(&mut self, now_ms: u64, offset: u64) {
         let second = now_ms / 1000;
         if self.entries.last().is_none_or(|last| last.second < second) {
             self.entries.push(Entry { second, offset });

@@ -59,7 +59,9 @@ pub struct Root {
 /// A file or directory of the host that the job sees.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bind {
+    /// The path on the host, which is also the path in the sandbox.
     pub path: PathBuf,
+    /// False if the job may only read it.
     pub is_writable: bool,
     /// True for a directory that another job could replace with a link after the node has checked it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -76,8 +78,11 @@ pub fn open_without_links(path: &Path) -> rustix::io::Result<OwnedFd> {
 /// A user and its groups.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Credentials {
+    /// The user id.
     pub uid: u32,
+    /// The id of the primary group.
     pub gid: u32,
+    /// The ids of the supplementary groups.
     pub groups: Vec<u32>,
 }
 

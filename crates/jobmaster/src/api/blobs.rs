@@ -32,7 +32,7 @@ fn busy(holders: &[String]) -> Response {
 
 /// Handles `GET /blobs/{hash}`, with an optional range. A large file is served to only two nodes at a time. Further
 /// nodes are redirected to those two, so that a package spreads as a tree.
-pub async fn blob(
+pub(crate) async fn blob(
     State(host): State<Arc<Host>>,
     Path(digest): Path<String>,
     headers: HeaderMap,

@@ -16,7 +16,7 @@ use crate::packages::deploy::Create;
 /// The query parameters of a create: origin, target nodes, timeout, request id and user.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct PutQuery {
+pub(crate) struct PutQuery {
     origin: Option<String>,
     copies: Option<u32>,
     nodes: Option<String>,
@@ -34,7 +34,7 @@ impl PutQuery {
     }
 
     /// Validates the query and converts it to a create request.
-    pub fn create(self, unit: UnitId, declared_bytes: u64) -> Result<Create, ApiError> {
+    pub(crate) fn create(self, unit: UnitId, declared_bytes: u64) -> Result<Create, ApiError> {
         let origin = match self.origin.as_deref() {
             None | Some("icp") => UnitOrigin::Icp,
             Some("jar") => UnitOrigin::Jar,

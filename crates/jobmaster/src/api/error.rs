@@ -28,11 +28,11 @@ pub(super) async fn rejection_as_json(response: Response) -> Response {
 }
 
 /// An error response: the HTTP status, the error code and the message.
-pub struct ApiError(StatusCode, &'static str, String);
+pub(crate) struct ApiError(StatusCode, &'static str, String);
 
 impl ApiError {
     /// Creates an error whose `code` becomes the `reason` field of the response.
-    pub fn new(status: StatusCode, code: &'static str, text: impl Into<String>) -> Self {
+    pub(crate) fn new(status: StatusCode, code: &'static str, text: impl Into<String>) -> Self {
         Self(status, code, text.into())
     }
 }
@@ -76,12 +76,12 @@ impl From<CreateError> for ApiError {
 }
 
 /// Returns a 400 with the code BAD_REQUEST.
-pub fn bad_request(text: impl Into<String>) -> ApiError {
+pub(crate) fn bad_request(text: impl Into<String>) -> ApiError {
     ApiError(StatusCode::BAD_REQUEST, "BAD_REQUEST", text.into())
 }
 
 /// Returns a 404 with the code NOT_FOUND.
-pub fn not_found(text: impl Into<String>) -> ApiError {
+pub(crate) fn not_found(text: impl Into<String>) -> ApiError {
     ApiError(StatusCode::NOT_FOUND, "NOT_FOUND", text.into())
 }
 
@@ -91,7 +91,7 @@ pub(crate) fn no_upload(op: &str) -> ApiError {
 }
 
 /// Returns a 500 with the code EIO, for a disk error.
-pub fn disk_failed(error: impl std::fmt::Display) -> ApiError {
+pub(crate) fn disk_failed(error: impl std::fmt::Display) -> ApiError {
     ApiError(StatusCode::INTERNAL_SERVER_ERROR, "EIO", error.to_string())
 }
 

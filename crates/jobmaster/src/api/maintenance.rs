@@ -32,7 +32,7 @@ use crate::state::{Host, request_session};
 /// The query of a verification.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct VerifyQuery {
+pub(crate) struct VerifyQuery {
     op: Option<String>,
     repair: Option<bool>,
 }
@@ -40,7 +40,7 @@ pub struct VerifyQuery {
 /// The query of a pull.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct PullQuery {
+pub(crate) struct PullQuery {
     timeout_ms: Option<u64>,
 }
 
@@ -55,7 +55,7 @@ fn not_registered() -> ApiError {
 }
 
 /// Handles `POST /packages/{name}/{version}/verify?op=OP[&repair=true]`: hashes this node's copy.
-pub async fn verify(
+pub(crate) async fn verify(
     State(host): State<Arc<Host>>,
     Path((name, version)): Path<(String, String)>,
     query: Result<Query<VerifyQuery>, QueryRejection>,
@@ -143,7 +143,7 @@ fn add_damage(response: &mut Verified, checked: Result<Option<VerifyReport>, Sto
 }
 
 /// Handles `POST /packages/{name}/{version}/pull[?timeout_ms=N]`: responds when the package is PRESENT here.
-pub async fn pull(
+pub(crate) async fn pull(
     State(host): State<Arc<Host>>,
     Path((name, version)): Path<(String, String)>,
     query: Result<Query<PullQuery>, QueryRejection>,

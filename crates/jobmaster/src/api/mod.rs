@@ -57,7 +57,7 @@ use crate::api::error::ApiError;
 use crate::state::Host;
 
 /// Returns the node API's routes, without the probes and `/metrics`.
-pub fn routes(host: Arc<Host>) -> Router {
+pub(crate) fn routes(host: Arc<Host>) -> Router {
     let file_list = || (middleware::from_fn(check_list_length), DefaultBodyLimit::max(MAX_FILE_LIST_BYTES));
     Router::new()
         .route("/packages", get(packages::list))

@@ -28,7 +28,7 @@ fn manifest_of(list: FileList) -> Result<Manifest, StoreError> {
 }
 
 /// Handles `POST /packages/{name}/{version}`: reserves the package and lists the files that the client must send.
-pub async fn begin(
+pub(crate) async fn begin(
     State(host): State<Arc<Host>>,
     Path((name, version)): Path<(String, String)>,
     query: Result<Query<PutQuery>, QueryRejection>,
@@ -55,7 +55,7 @@ pub async fn begin(
 /// Identifies an upload, and the offset in a file at which to continue.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct UploadQuery {
+pub(crate) struct UploadQuery {
     op: String,
     #[serde(default)]
     offset: u64,
@@ -66,7 +66,7 @@ fn upload_of(host: &Host, op: &str) -> Result<Arc<Upload>, ApiError> {
 }
 
 /// Handles `GET /packages/{name}/{version}/upload?op=`: lists the files that are still missing.
-pub async fn missing(
+pub(crate) async fn missing(
     State(host): State<Arc<Host>>,
     query: Result<Query<UploadQuery>, QueryRejection>,
 ) -> Result<Response, ApiError> {
@@ -76,7 +76,7 @@ pub async fn missing(
 }
 
 /// Handles `PUT /packages/{name}/{version}/files/{digest}?op=&offset=`: receives one file, starting at `offset`.
-pub async fn put_file(
+pub(crate) async fn put_file(
     State(host): State<Arc<Host>>,
     Path((_, _, digest)): Path<(String, String, String)>,
     query: Result<Query<UploadQuery>, QueryRejection>,
@@ -92,7 +92,7 @@ pub async fn put_file(
 }
 
 /// Handles `POST /blobs/have`: returns those of the given hashes that this node stores.
-pub async fn have(
+pub(crate) async fn have(
     State(host): State<Arc<Host>>,
     digests: Result<Json<Vec<Digest>>, JsonRejection>,
 ) -> Result<Response, ApiError> {

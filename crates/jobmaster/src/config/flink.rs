@@ -84,7 +84,7 @@ pub(crate) struct FlinkSettings {
 
 impl FlinkSettings {
     /// Returns `None` if no cluster is configured.
-    pub fn of(config: &HostConfig) -> Result<Option<Self>, ConfigError> {
+    pub(crate) fn of(config: &HostConfig) -> Result<Option<Self>, ConfigError> {
         let resubmits = resubmits(&config.flink_on_unknown)?;
         let Some(cluster) = config.flink_cluster()? else { return Ok(None) };
         if config.flink_submissions == 0 {

@@ -5,58 +5,58 @@ use std::time::Duration;
 use retry_policy::Policy;
 
 /// Number of attempts per job whose output a node keeps. Older ones are deleted when a new one starts.
-pub const ATTEMPTS_KEPT: usize = 5;
+pub(crate) const ATTEMPTS_KEPT: usize = 5;
 /// Maximum lines of stderr in a failure cause.
-pub const CAUSE_LINES: usize = 20;
+pub(crate) const CAUSE_LINES: usize = 20;
 /// Maximum size of a failure cause, which is stored in the job's record.
 pub const CAUSE_BYTES: usize = 8 * 1024;
 /// Maximum bytes of job output in one response.
-pub const LOG_RESPONSE_BYTES: usize = 4 * 1024 * 1024;
+pub(crate) const LOG_RESPONSE_BYTES: usize = 4 * 1024 * 1024;
 /// How long a starting node waits for the job guards of a dead predecessor to exit before it kills them.
-pub const TAKE_OVER_GRACE: Duration = Duration::from_secs(3);
+pub(crate) const TAKE_OVER_GRACE: Duration = Duration::from_secs(3);
 /// How long a starting node waits for a job guard that tests the sandbox.
 pub(crate) const SANDBOX_PROBE: Duration = Duration::from_secs(60);
 /// With `engine.process.created = started`, a job counts as created once its process has run this long.
-pub const ALIVE_AFTER: Duration = Duration::from_secs(1);
+pub(crate) const ALIVE_AFTER: Duration = Duration::from_secs(1);
 /// Initial interval between checks for the created file, with `engine.process.created = signal`. It grows to a
 /// twentieth of the time waited.
-pub const CREATED_POLL: Duration = Duration::from_millis(50);
+pub(crate) const CREATED_POLL: Duration = Duration::from_millis(50);
 /// Maximum interval between checks for the created file.
-pub const CREATED_POLL_MAX: Duration = Duration::from_secs(1);
+pub(crate) const CREATED_POLL_MAX: Duration = Duration::from_secs(1);
 /// How long a new owner waits before it starts a job whose previous owner was lost. This covers clock drift over one
 /// lease, with a margin. There is no wait if the previous owner released the job.
-pub const SUCCESSOR_PAUSE: Duration = Duration::from_secs(1);
+pub(crate) const SUCCESSOR_PAUSE: Duration = Duration::from_secs(1);
 /// How long a cancellation waits for the CANCELLING state to be written before it signals the job.
-pub const CANCELLING_WRITE: Duration = Duration::from_millis(300);
+pub(crate) const CANCELLING_WRITE: Duration = Duration::from_millis(300);
 /// Delay before a job is placed again if its package could not be fetched or its job guard did not start. Also the
 /// delay before a job is released whose guard died right after it started.
 pub const RELEASE_PAUSE: Duration = Duration::from_secs(2);
 /// The delay before the package agent retries a failed task. A fetch without a source asks every node.
-pub const FETCH_BACKOFF: Policy = Policy::new(Duration::from_secs(10), Duration::from_secs(300));
+pub(crate) const FETCH_BACKOFF: Policy = Policy::new(Duration::from_secs(10), Duration::from_secs(300));
 /// Maximum damaged files listed in the response to a verification. The rest are only counted.
-pub const VERIFY_ROWS: usize = 1000;
+pub(crate) const VERIFY_ROWS: usize = 1000;
 /// Default deadline of a pull.
-pub const PULL_DEADLINE: Duration = Duration::from_secs(300);
+pub(crate) const PULL_DEADLINE: Duration = Duration::from_secs(300);
 /// Interval at which a node compares its disk with the records, even if nothing changed.
-pub const RESCAN_EVERY: Duration = Duration::from_secs(30);
+pub(crate) const RESCAN_EVERY: Duration = Duration::from_secs(30);
 /// Maximum interval between garbage collections of the package directory.
-pub const LEFTOVERS_EVERY: Duration = Duration::from_secs(60);
+pub(crate) const LEFTOVERS_EVERY: Duration = Duration::from_secs(60);
 /// Minimum interval between garbage collections, because each one scans all blobs.
-pub const LEFTOVERS_PAUSE: Duration = Duration::from_secs(2);
+pub(crate) const LEFTOVERS_PAUSE: Duration = Duration::from_secs(2);
 /// Default deadline of a create.
-pub const CREATE_DEADLINE: Duration = Duration::from_secs(300);
+pub(crate) const CREATE_DEADLINE: Duration = Duration::from_secs(300);
 /// Maximum deadline that a client may request.
-pub const CREATE_DEADLINE_MAX: Duration = Duration::from_secs(3600);
+pub(crate) const CREATE_DEADLINE_MAX: Duration = Duration::from_secs(3600);
 /// How long a coordinator waits for a rollback to finish before it responds.
-pub const UNDO_WAIT: Duration = Duration::from_secs(5);
+pub(crate) const UNDO_WAIT: Duration = Duration::from_secs(5);
 /// How long the final writes of a stopping node may take.
-pub const LAST_WRITES: Duration = Duration::from_secs(3);
+pub(crate) const LAST_WRITES: Duration = Duration::from_secs(3);
 /// How long a stopping node tries to mark its registration as stopping before it releases its jobs.
-pub const SAY_STOPPING: Duration = Duration::from_secs(1);
+pub(crate) const SAY_STOPPING: Duration = Duration::from_secs(1);
 /// Consecutive failed starts, on any nodes, after which a job fails with the last start's error.
-pub const MAX_FALSE_STARTS: usize = 5;
+pub(crate) const MAX_FALSE_STARTS: usize = 5;
 /// The watch cache merges the changes within this time into one view.
-pub const COALESCE: Duration = Duration::from_millis(5);
+pub(crate) const COALESCE: Duration = Duration::from_millis(5);
 /// Interval at which a node that has jobs, or sees a package being removed, checks for changes that it does not watch.
 pub(crate) const RECHECK_EVERY: Duration = Duration::from_secs(1);
 /// Interval at which every node reads its packages again, and an idle one checks that its watches are alive.
@@ -70,17 +70,17 @@ pub(crate) const MAX_WATCH_LAG: Duration = Duration::from_secs(10);
 /// The pause for each job whose output is checked and kept, which limits pruning to 125 such jobs a second.
 pub(crate) const PRUNE_PAUSE: Duration = Duration::from_millis(8);
 /// How long an incomplete upload may be idle before the create is rolled back.
-pub const UPLOAD_ABANDONED: Duration = Duration::from_secs(60);
+pub(crate) const UPLOAD_ABANDONED: Duration = Duration::from_secs(60);
 /// The standby copies an upload only if the package has at least this size. A smaller one is quickly sent again.
 pub(crate) const STANDBY_MIN_BYTES: u64 = 1 << 20;
 /// Interval at which the standby asks the coordinator for new bytes. About this much of an upload is lost in a failover.
 pub(crate) const STANDBY_POLL: Duration = Duration::from_millis(250);
 /// How long the store keeps the outcome of a create that has a request id.
-pub const REQUEST_KEPT: Duration = Duration::from_secs(24 * 3600);
+pub(crate) const REQUEST_KEPT: Duration = Duration::from_secs(24 * 3600);
 /// Maximum length of a client's request id, in bytes.
-pub const MAX_REQUEST_ID: usize = 128;
+pub(crate) const MAX_REQUEST_ID: usize = 128;
 
 /// Interval at which an attempt that is waiting to start checks whether the lease has been renewed.
-pub const RENEWAL_POLL: Duration = Duration::from_millis(20);
+pub(crate) const RENEWAL_POLL: Duration = Duration::from_millis(20);
 /// The longest `node.outage-timeout`.
 pub(crate) const MAX_OUTAGE_TIMEOUT: Duration = Duration::from_secs(12 * 3600);

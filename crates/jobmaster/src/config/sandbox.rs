@@ -103,7 +103,7 @@ pub(crate) struct Level {
 
 impl Level {
     /// Returns true if a mechanism separates jobs from the node's files.
-    pub fn confines(&self) -> bool {
+    pub(crate) fn confines(&self) -> bool {
         self.has_own_root || self.changes_user || self.uses_landlock
     }
 }

@@ -34,19 +34,19 @@ pub(super) struct ArgumentFile(PathBuf);
 
 impl ArgumentFile {
     /// Creates an empty file. Call it before the sandbox is prepared, which lets the job's user read it.
-    pub fn create(dir: &AttemptDir, name: &str) -> io::Result<Self> {
+    pub(crate) fn create(dir: &AttemptDir, name: &str) -> io::Result<Self> {
         let path = dir.launch_dir().join(name);
         dir.create().and_then(|()| std::fs::create_dir_all(dir.launch_dir()))?;
         write_private(&path, b"")?;
         Ok(Self(path))
     }
 
-    pub fn write(&self, arguments: &[String]) -> io::Result<()> {
+    pub(crate) fn write(&self, arguments: &[String]) -> io::Result<()> {
         write_private(&self.0, content(arguments).as_bytes())
     }
 
     /// Moves the spec's arguments from index `from` on into the file. `ps` gets `shown` in their place.
-    pub fn take_from(
+    pub(crate) fn take_from(
         &self,
         spec: &mut Spec,
         from: usize,
@@ -101,7 +101,7 @@ pub(crate) struct ArgumentFileSupport {
 
 impl ArgumentFileSupport {
     /// In doubt it is true: a failed start is better than exposed arguments.
-    pub async fn is_present(&self, options: &NodeOptions, work_dir: &Path) -> bool {
+    pub(crate) async fn is_present(&self, options: &NodeOptions, work_dir: &Path) -> bool {
         let name = options.host.java.clone();
         let found =
             blocking(move || find_program(&name).map(|java| (java_paths(&java), is_java_8(&java), java)));

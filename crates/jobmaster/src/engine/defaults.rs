@@ -26,7 +26,7 @@ pub(super) struct Defaults<'a> {
 }
 
 impl Defaults<'_> {
-    pub fn options(self) -> Vec<String> {
+    pub(crate) fn options(self) -> Vec<String> {
         let is_set = |name: &str| self.users.iter().any(|text| text.contains(name));
         let heap = self.memory_bytes.and_then(|limit| {
             if has_max_ram(self.java) {

@@ -37,13 +37,13 @@ pub(super) struct Program {
 
 impl Helper {
     /// `name` is its directory among those of the jobs, which only one helper may use at a time.
-    pub fn new(work_dir: &Path, name: &str) -> Self {
+    pub(crate) fn new(work_dir: &Path, name: &str) -> Self {
         Self { dir: AttemptDir::at(work_dir.join("jobs").join(name).join("1")), name: name.to_owned() }
     }
 
     /// Returns how the program has ended, or why that is unknown. `prepare` writes its files into the attempt's launch
     /// directory, and returns the installations that it needs.
-    pub async fn run(
+    pub(crate) async fn run(
         &self,
         options: &NodeOptions,
         program: Program,

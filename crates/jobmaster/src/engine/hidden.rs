@@ -25,7 +25,7 @@ pub(crate) struct Hidden {
 
 impl Hidden {
     /// Hides the values of the job's secrets, also those that have been replaced since.
-    pub fn of(job: &Job, secrets: &Secrets) -> Self {
+    pub(crate) fn of(job: &Job, secrets: &Secrets) -> Self {
         let values =
             records::secrets::masked_values(job, secrets, |bytes| text::decode(bytes).ok().map(Into::into));
         // A long value is hidden whatever its key, so the guard needs it only once.
@@ -66,7 +66,7 @@ impl Hidden {
     }
 
     /// Creates the mask.
-    pub fn mask(&self) -> Mask {
+    pub(crate) fn mask(&self) -> Mask {
         let decode = |(key, value): &(String, String)| {
             (key.clone(), hex::decode(value).expect("Self::of has encoded it"))
         };
@@ -79,7 +79,7 @@ impl Hidden {
     }
 
     /// The node's own programs, such as a self-test, have an empty text.
-    pub fn decode(text: &str) -> Self {
+    pub(crate) fn decode(text: &str) -> Self {
         if text.is_empty() {
             return Self::default();
         }

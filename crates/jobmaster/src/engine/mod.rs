@@ -5,14 +5,14 @@ mod cause;
 pub(crate) mod confine;
 mod defaults;
 mod files;
-pub mod flink;
+pub(crate) mod flink;
 mod helper;
 pub(crate) mod hidden;
 mod java;
 mod launch;
 mod locale;
 pub(crate) mod package_class;
-pub mod process;
+pub(crate) mod process;
 mod secrets;
 pub(crate) mod self_test;
 mod state_dirs;
@@ -20,7 +20,7 @@ mod state_dirs;
 use records::record::{Exit, ExitClass, RestoreMode};
 
 /// Builds the `Exit` that a job's record stores for a failure without an exit code.
-pub fn failure(class: ExitClass, text: impl Into<String>) -> Exit {
+pub(crate) fn failure(class: ExitClass, text: impl Into<String>) -> Exit {
     Exit { code: None, signal: None, class: Some(class.to_string()), text: text.into() }
 }
 

@@ -25,7 +25,7 @@ const CREATED_KEY: &str = "engine.process.created";
 const MAIN_THREW: &str = "main-threw";
 
 /// The inputs for starting one attempt of a job on this node.
-pub struct Start<'a> {
+pub(crate) struct Start<'a> {
     /// Options of this node.
     pub options: &'a NodeOptions,
     /// This node's package store.
@@ -46,7 +46,7 @@ pub struct Start<'a> {
 
 /// Why main() cannot be started. The variant determines whether another node may try.
 #[derive(Debug)]
-pub enum LaunchError {
+pub(crate) enum LaunchError {
     /// The job is invalid: no node can start it.
     Job(Exit),
     /// This node has no Java, or cannot prepare the JVM's sandbox.
@@ -61,7 +61,7 @@ pub enum LaunchError {
 
 /// How a JVM gets the run's arguments and JVM options.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Passing {
+pub(crate) enum Passing {
     /// In a file that only the job can read.
     File,
     /// On its command line, because the run has none, or because this Java reads no such file.
@@ -76,7 +76,7 @@ impl From<Exit> for LaunchError {
 
 impl Start<'_> {
     /// Returns the job guard's spec for the job's JVM, and a warning for the run's report. Reads and writes the disk.
-    pub fn spec(&self, passing: Passing) -> Result<(Spec, Option<String>), LaunchError> {
+    pub(crate) fn spec(&self, passing: Passing) -> Result<(Spec, Option<String>), LaunchError> {
         let program = find_program(&self.options.host.java)
             .map_err(|reason| LaunchError::Java(failure(ExitClass::NoJava, self.no_java(&reason))))?;
         let created_file = match self.created_by()? {
@@ -266,7 +266,7 @@ fn executable(path: PathBuf) -> Option<PathBuf> {
 }
 
 /// Returns the delay before the next check for the created file, given the time waited so far.
-pub fn poll_interval(waited: Duration) -> Duration {
+pub(crate) fn poll_interval(waited: Duration) -> Duration {
     (waited / 20).clamp(CREATED_POLL, CREATED_POLL_MAX)
 }
 
@@ -277,7 +277,7 @@ pub(crate) fn is_present(created_file: &Path) -> bool {
 }
 
 /// Returns true if the job counted as created when it ended. Used for attempts that ended while no JobMaster watched.
-pub fn was_created(spec: &Spec, exit: &ExitRecord) -> bool {
+pub(crate) fn was_created(spec: &Spec, exit: &ExitRecord) -> bool {
     match &spec.created_file {
         Some(file) => is_present(file),
         None => {
@@ -293,7 +293,7 @@ pub(super) fn has_main_thrown(dir: &AttemptDir) -> bool {
 }
 
 /// Converts the end of a process to the `Exit` for the job's record: `Ok` if the job finished, `Err` if it failed.
-pub fn judge(dir: &AttemptDir, spec: &Spec, exit: &ExitRecord, created: bool) -> Result<Exit, Exit> {
+pub(crate) fn judge(dir: &AttemptDir, spec: &Spec, exit: &ExitRecord, created: bool) -> Result<Exit, Exit> {
     let mut end = Exit { code: exit.code, signal: exit.signal, class: None, text: String::new() };
     if let Some(error) = &exit.error {
         return Err(failure(ExitClass::MainFailed, error.clone()));
@@ -313,7 +313,7 @@ pub fn judge(dir: &AttemptDir, spec: &Spec, exit: &ExitRecord, created: bool) ->
 
 /// Returns true if the attempt ended through no fault of the program: the node lost its lease or died, or the job guard
 /// left no record.
-pub fn lost_its_container(exit: Option<&ExitRecord>) -> bool {
+pub(crate) fn lost_its_container(exit: Option<&ExitRecord>) -> bool {
     exit.is_none_or(|exit| matches!(exit.cause, Cause::Deadline | Cause::ParentGone))
 }
 

@@ -33,7 +33,7 @@ pub(super) struct Bucket {
 
 impl Bucket {
     /// `location` is `BUCKET[/PREFIX]`. Sends no request.
-    pub fn open(
+    pub(crate) fn open(
         location: &str,
         flink: &BTreeMap<String, String>,
         end: CancellationToken,

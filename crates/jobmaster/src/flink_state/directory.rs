@@ -25,7 +25,7 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    pub fn open(path: &Path, end: CancellationToken) -> io::Result<Self> {
+    pub(crate) fn open(path: &Path, end: CancellationToken) -> io::Result<Self> {
         Ok(Self { root: File::open(path)?, end })
     }
 

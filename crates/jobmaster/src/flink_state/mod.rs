@@ -28,7 +28,7 @@ pub(crate) struct StateDir(Box<dyn Storage>);
 
 impl StateDir {
     /// Every later call fails soon after `end` is cancelled.
-    pub fn open(installations: &Installations, end: CancellationToken) -> io::Result<Self> {
+    pub(crate) fn open(installations: &Installations, end: CancellationToken) -> io::Result<Self> {
         Ok(Self(match installations.state_dir.split_once("://").unwrap_or_default() {
             ("file", path) => Box::new(Directory::open(Path::new(path), end)?),
             ("s3" | "s3a" | "s3p", location) => {
@@ -42,12 +42,12 @@ impl StateDir {
         }))
     }
 
-    pub fn list(&self) -> io::Result<Vec<StateEntry>> {
+    pub(crate) fn list(&self) -> io::Result<Vec<StateEntry>> {
         listing::all(&*self.0)
     }
 
     /// True if the directory of a deployment or a run has anything but empty directories.
-    pub fn is_occupied(&self, directory: &str) -> io::Result<bool> {
+    pub(crate) fn is_occupied(&self, directory: &str) -> io::Result<bool> {
         if Place::of(directory).is_none_or(|place| place.path() != directory) {
             return Err(io::Error::other("it is not a directory of the state directory"));
         }
@@ -60,12 +60,12 @@ impl StateDir {
     }
 
     /// Returns what earlier deployments with this name have left. `directory` is the state directory's URL.
-    pub fn earlier_files(&self, directory: &str, deployment: &str) -> io::Result<EarlierFiles> {
+    pub(crate) fn earlier_files(&self, directory: &str, deployment: &str) -> io::Result<EarlierFiles> {
         earlier::search(&*self.0, directory, deployment)
     }
 
     /// Tries every entry, and returns the errors.
-    pub fn delete(&self, request: &StateDeletion) -> StateFailures {
+    pub(crate) fn delete(&self, request: &StateDeletion) -> StateFailures {
         let results =
             listing::in_parallel(&request.paths, |path| self.delete_entry(path, request.only_metadata));
         let failures = request.paths.iter().zip(results);

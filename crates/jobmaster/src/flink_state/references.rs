@@ -32,12 +32,12 @@ pub(super) struct References {
 }
 
 impl References {
-    pub fn new(snapshot: &Path) -> Self {
+    pub(crate) fn new(snapshot: &Path) -> Self {
         let parent = snapshot.parent().unwrap_or(snapshot).to_owned();
         Self { parent, window: Vec::new(), bytes: 0, found: BTreeMap::new() }
     }
 
-    pub fn feed(&mut self, chunk: &[u8]) -> io::Result<()> {
+    pub(crate) fn feed(&mut self, chunk: &[u8]) -> io::Result<()> {
         let mut window = std::mem::take(&mut self.window);
         window.extend(chunk);
         if self.bytes < MAGIC.len() && window.iter().zip(MAGIC).any(|(found, expected)| *found != expected) {
@@ -68,7 +68,7 @@ impl References {
     }
 
     /// Returns each directory, with true if the snapshot cannot be restored without it.
-    pub fn finish(self) -> io::Result<BTreeMap<PathBuf, bool>> {
+    pub(crate) fn finish(self) -> io::Result<BTreeMap<PathBuf, bool>> {
         if self.bytes < MAGIC.len() { Err(not_metadata()) } else { Ok(self.found) }
     }
 

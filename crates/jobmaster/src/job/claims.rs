@@ -33,7 +33,7 @@ use crate::state::kept::RunningAttempt;
 const JOBS_PER_RETENTION: u32 = 100;
 
 /// Claims jobs that are placed here and starts their JobMasters.
-pub struct Claims<'a> {
+pub(crate) struct Claims<'a> {
     host: &'a Arc<Host>,
     session: &'a ActiveSession,
     /// The job and epoch of each running task.
@@ -53,7 +53,7 @@ pub struct Claims<'a> {
 
 impl<'a> Claims<'a> {
     /// Creates the claim loop of one session.
-    pub fn new(host: &'a Arc<Host>, session: &'a ActiveSession) -> Self {
+    pub(crate) fn new(host: &'a Arc<Host>, session: &'a ActiveSession) -> Self {
         let (running, masters) = (HashMap::new(), JoinSet::new());
         let retention = Arc::new(host.job_retention());
         Self {
@@ -71,7 +71,7 @@ impl<'a> Claims<'a> {
     }
 
     /// Claims jobs until the session is lost or the process stops, then waits for all JobMasters to finish.
-    pub async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         self.claim_until_stopped().await;
         self.mark_stopping().await;
         self.stop.cancel();

@@ -36,7 +36,7 @@ pub(super) struct Finisher<'a> {
 impl Finisher<'_> {
     /// Writes the final record and ends the package uses. A stopping process gives up after `LAST_WRITES`, and leaves
     /// the job to its next owner. Returns true if the record was written, which means that this epoch has ended.
-    pub async fn settle(&self, halt: StopReason) -> bool {
+    pub(crate) async fn settle(&self, halt: StopReason) -> bool {
         let writes = async {
             let is_ours = !matches!(halt, StopReason::Fenced(_));
             match self.write_end(halt).await {

@@ -38,7 +38,7 @@ pub(super) struct LocalJobs {
 
 impl LocalJobs {
     /// Applies the changes since the last view, and returns the number of changed records.
-    pub fn update(&mut self, view: &View, me: &NodeRef, work_dir: &str) -> usize {
+    pub(crate) fn update(&mut self, view: &View, me: &NodeRef, work_dir: &str) -> usize {
         let mut examined = 0;
         for (JobKey { job }, record) in self.jobs.since(view) {
             examined += 1;
@@ -82,7 +82,7 @@ impl LocalJobs {
     }
 
     /// Returns the capacity that is taken, given the jobs that have a JobMaster.
-    pub fn used<'a>(&'a self, running: impl Iterator<Item = &'a JobId>) -> Resources {
+    pub(crate) fn used<'a>(&'a self, running: impl Iterator<Item = &'a JobId>) -> Resources {
         let owned = self.owned_demands.iter().filter(|(job, _)| !self.done.contains_key(*job));
         let claimed = running.chain(&self.unconfirmed).filter(|job| !self.owned_demands.contains_key(*job));
         let claimed = claimed.filter_map(|job| self.placements.get(job)).map(|(_, demand)| *demand);
@@ -91,12 +91,12 @@ impl LocalJobs {
 
     /// Returns the jobs that this incarnation owns and has not ended. One without a JobMaster is a claim whose response
     /// was lost.
-    pub fn owned_and_open(&self) -> impl Iterator<Item = (&JobId, &Revision)> {
+    pub(crate) fn owned_and_open(&self) -> impl Iterator<Item = (&JobId, &Revision)> {
         self.owned.iter().filter(|(job, epoch)| self.done.get(*job) != Some(*epoch))
     }
 
     /// Returns the jobs that are placed here, have no owner and were not rejected, oldest first.
-    pub fn claimable(&self) -> Vec<JobId> {
+    pub(crate) fn claimable(&self) -> Vec<JobId> {
         let open = |job: &JobId| {
             !self.taken.contains(job) && !self.rejected.contains(job) && !self.done.contains_key(job)
         };

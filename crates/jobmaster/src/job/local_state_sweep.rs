@@ -30,17 +30,22 @@ fn may_return(job: &Job, node: &str) -> bool {
 }
 
 impl LocalStateSweeper {
-    pub fn new(work_dir: &Path) -> Self {
+    pub(crate) fn new(work_dir: &Path) -> Self {
         Self { work_dir: work_dir.to_owned(), due: Instant::now(), deletion: None }
     }
 
     /// Returns the time until the next check.
-    pub fn due_in(&self) -> Duration {
+    pub(crate) fn due_in(&self) -> Duration {
         self.due.saturating_duration_since(Instant::now())
     }
 
     /// The caller must start no job meanwhile. An unreadable record keeps its state.
-    pub async fn sweep_if_due(&mut self, kv: &dyn Kv, node: &str, is_running: impl Fn(&JobId) -> bool) {
+    pub(crate) async fn sweep_if_due(
+        &mut self,
+        kv: &dyn Kv,
+        node: &str,
+        is_running: impl Fn(&JobId) -> bool,
+    ) {
         if !self.due_in().is_zero() {
             return;
         }

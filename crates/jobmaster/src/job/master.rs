@@ -45,7 +45,7 @@ impl JobMaster {
     /// `claimed` the view that the claim left. Returns true if the epoch has ended.
     ///
     /// Every log line has the job, the trigger id and the node.
-    pub async fn run(self, left: Option<RunningAttempt>, claimed: Option<View>) -> bool {
+    pub(crate) async fn run(self, left: Option<RunningAttempt>, claimed: Option<View>) -> bool {
         let Owner { host, id, epoch, .. } = &self.owner;
         let span = tracing::info_span!("job", job = %id, trigger = Empty, node = host.options.name, epoch);
         Box::pin(self.supervise_and_finish(left, claimed)).instrument(span).await

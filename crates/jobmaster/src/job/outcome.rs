@@ -28,16 +28,16 @@ pub(super) struct Outcome {
 }
 
 impl Outcome {
-    pub fn new(reason: StopReason, stage: Stage) -> Self {
+    pub(crate) fn new(reason: StopReason, stage: Stage) -> Self {
         Self { reason, stage, usage: Usage::default() }
     }
 
-    pub fn started(reason: StopReason, usage: Usage) -> Self {
+    pub(crate) fn started(reason: StopReason, usage: Usage) -> Self {
         Self { reason, stage: Stage::Started, usage }
     }
 
     /// True for a failure within a short time of the claim, unless the process was killed.
-    pub fn casts_doubt_on_node(&self, since_claim: Duration) -> bool {
+    pub(crate) fn casts_doubt_on_node(&self, since_claim: Duration) -> bool {
         let has_failed = match &self.reason {
             StopReason::MainFailed { exit, .. } | StopReason::Over { state: JobState::Failed, exit, .. } => {
                 exit.signal != Some(Signal::KILL.as_raw()) && exit.known_class() != Some(ExitClass::Killed)

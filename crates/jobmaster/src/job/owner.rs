@@ -35,7 +35,7 @@ pub(crate) struct Owner {
 }
 
 impl Owner {
-    pub fn new(
+    pub(crate) fn new(
         host: Arc<Host>,
         session: ActiveSession,
         id: JobId,
@@ -45,19 +45,19 @@ impl Owner {
         Self { host, session, id, epoch, stop, secrets: OnceLock::new() }
     }
 
-    pub fn scope(&self) -> Scope {
+    pub(crate) fn scope(&self) -> Scope {
         Scope::default().and_job(&self.id)
     }
 
     /// Returns the job's record from the watch cache, which may be stale.
-    pub fn cached(&self) -> Option<Job> {
+    pub(crate) fn cached(&self) -> Option<Job> {
         Some(self.host.views.borrow().readable(&JobKey::new(&self.id)).ok()??.value)
     }
 
     /// Reads the job's record from the store and checks the epoch. The watch cache may be stale, and a job that has
     /// ended or moved must not start again. Waits for an unreadable record to be repaired, because no other process can
     /// claim or end the job meanwhile.
-    pub async fn read(&self) -> Result<Job, StopReason> {
+    pub(crate) async fn read(&self) -> Result<Job, StopReason> {
         let mut is_logged = false;
         let mut backoff = Policy::BACKGROUND.start();
         loop {
@@ -101,7 +101,7 @@ impl Owner {
 
     /// Commits a plan, and converts a rejection to a stop reason. A pending cancellation is the reason if the job was in
     /// the wrong state.
-    pub async fn commit<T: Send>(
+    pub(crate) async fn commit<T: Send>(
         &self,
         scope: &Scope,
         planner: impl Fn(&View) -> Result<Plan<T>, Rejection> + Send + Sync,
@@ -120,14 +120,14 @@ impl Owner {
     }
 
     /// Writes status information. A rejection means that ownership was lost, which `until_stop_reason` detects.
-    pub async fn note(&self, planner: impl Fn(&View) -> Result<Plan<()>, Rejection> + Send + Sync) {
+    pub(crate) async fn note(&self, planner: impl Fn(&View) -> Result<Plan<()>, Rejection> + Send + Sync) {
         if let Err(rejection) = self.host.commit(&self.session, &self.scope(), planner).await {
             tracing::debug!(%rejection, "job status update rejected");
         }
     }
 
     /// Writes the CANCELLING state. It is only informational, so the write does not delay the signal for long.
-    pub async fn write_cancelling(&self) {
+    pub(crate) async fn write_cancelling(&self) {
         let scope = self.scope();
         let write = self
             .host
@@ -136,7 +136,7 @@ impl Owner {
     }
 
     /// Decrypts the secrets that a dispatcher has sealed for this placement. After an error the job is placed again.
-    pub async fn secrets(&self, job: &Job) -> Result<Secrets, LaunchError> {
+    pub(crate) async fn secrets(&self, job: &Job) -> Result<Secrets, LaunchError> {
         if job.secret_names().is_empty() {
             return Ok(Secrets::new());
         }
@@ -160,17 +160,17 @@ impl Owner {
     }
 
     /// Returns the values that have been read or inherited so far.
-    pub fn known_secrets(&self) -> Secrets {
+    pub(crate) fn known_secrets(&self) -> Secrets {
         self.secrets.get().cloned().unwrap_or_default()
     }
 
     /// Takes the values with which an earlier JobMaster has started the running attempt.
-    pub fn inherit_secrets(&self, secrets: &Secrets) {
+    pub(crate) fn inherit_secrets(&self, secrets: &Secrets) {
         self.secrets.get_or_init(|| secrets.clone());
     }
 
     /// Returns a text of Flink, such as an exception, without the values of the job's secrets.
-    pub async fn masked(&self, text: &str) -> String {
+    pub(crate) async fn masked(&self, text: &str) -> String {
         let job = match self.cached() {
             Some(job) => Some(job),
             None => self.read().await.ok(),

@@ -27,13 +27,13 @@ pub(super) struct PackageUses<'a> {
 }
 
 impl<'a> PackageUses<'a> {
-    pub fn new(owner: &'a Owner) -> Self {
+    pub(crate) fn new(owner: &'a Owner) -> Self {
         Self { owner, begun: BTreeSet::new(), possible: BTreeSet::new() }
     }
 
     /// Hashes this node's copies of the job's JAR and local files, and marks the damaged ones for repair. Returns true if there
     /// was one. The quick check misses damage that leaves a file's size and date, and a shared JAR may be months old.
-    pub async fn mark_damaged(&self, job: &Job) -> Result<bool, StopReason> {
+    pub(crate) async fn mark_damaged(&self, job: &Job) -> Result<bool, StopReason> {
         let mut is_damaged = false;
         for package in job.packages() {
             let max_bytes = if job.spec.jar_package() == Some(package) {
@@ -79,7 +79,7 @@ impl<'a> PackageUses<'a> {
     }
 
     /// Fetches each package of the job, and records its use.
-    pub async fn begin(&mut self, job: &Job, attempt: u32) -> Result<(), StopReason> {
+    pub(crate) async fn begin(&mut self, job: &Job, attempt: u32) -> Result<(), StopReason> {
         for package in job.packages() {
             if !self.begun.contains(package) {
                 self.ensure(package).await?;
@@ -91,11 +91,11 @@ impl<'a> PackageUses<'a> {
     }
 
     /// Notes uses that another transaction is about to record.
-    pub fn expect(&mut self, packages: Vec<PackageRef>) {
+    pub(crate) fn expect(&mut self, packages: Vec<PackageRef>) {
         self.possible.extend(packages);
     }
 
-    pub async fn end(&self) {
+    pub(crate) async fn end(&self) {
         for package in self.begun.union(&self.possible) {
             self.end_use(package).await;
         }

@@ -92,7 +92,7 @@ async fn report(reporter: Reporter<'_>, leftovers: Vec<Leftover>) {
 
 /// Resolves a job that an earlier incarnation on this work directory owns, and that has no running attempt. Reports its
 /// exit if there is one, and otherwise ends the epoch, so that the job is placed again.
-pub async fn report_left_attempt(host: &Host, session: &ActiveSession, job: &JobId, epoch: Revision) {
+pub(crate) async fn report_left_attempt(host: &Host, session: &ActiveSession, job: &JobId, epoch: Revision) {
     let job_dir = host.jobs_dir.join(job.as_str());
     match blocking(move || kill_and_read_exit(&job_dir, epoch)).await {
         Ok(Some((dir, spec, exit))) => {

@@ -125,7 +125,7 @@ pub(super) fn is_programs_own(exit: &ExitRecord) -> bool {
 }
 
 /// Returns whether the job's attempts are bound to the node's lease.
-pub fn right_to_run(job: &Job) -> RightToRun {
+pub(crate) fn right_to_run(job: &Job) -> RightToRun {
     match job.spec.on_lost_store {
         OnLostStore::Kill => RightToRun::Leased,
         OnLostStore::Keep => RightToRun::Kept,

@@ -27,22 +27,22 @@ pub(super) struct Starter<'a> {
 
 impl<'a> Starter<'a> {
     /// `claimed` is the view that the claim left.
-    pub fn new(owner: &'a Owner, claimed: Option<View>) -> Self {
+    pub(crate) fn new(owner: &'a Owner, claimed: Option<View>) -> Self {
         Self { owner, uses: PackageUses::new(owner), known: claimed }
     }
 
     /// Returns the job's records, unless they have probably changed since the start.
-    pub fn known(&self) -> Option<&View> {
+    pub(crate) fn known(&self) -> Option<&View> {
         self.known.as_ref()
     }
 
-    pub fn forget_records(&mut self) {
+    pub(crate) fn forget_records(&mut self) {
         self.known = None;
     }
 
     /// Returns the job's record as the claim left it. The claim required that the record was unchanged, so this is as
     /// current as a read at the epoch.
-    pub fn claimed_job(&self) -> Option<Job> {
+    pub(crate) fn claimed_job(&self) -> Option<Job> {
         let claimed = self.known.as_ref()?;
         let epoch = claimed.created_at(&JobOwnerKey::new(&self.owner.id)).ok()?;
         if epoch != Some(self.owner.epoch) {
@@ -56,7 +56,7 @@ impl<'a> Starter<'a> {
         clippy::result_large_err,
         reason = "the caller returns the outcome as it is, once for each attempt"
     )]
-    pub async fn prepare(&mut self, job: &Job) -> Result<u32, Outcome> {
+    pub(crate) async fn prepare(&mut self, job: &Job) -> Result<u32, Outcome> {
         let owner = self.owner;
         let prepared = async {
             if self.uses.mark_damaged(job).await? {

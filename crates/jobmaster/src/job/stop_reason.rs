@@ -17,7 +17,7 @@ use crate::job::owner::Owner;
 
 /// Why a JobMaster stops supervising its job.
 #[derive(Debug, Clone)]
-pub enum StopReason {
+pub(crate) enum StopReason {
     /// This JobMaster is no longer the owner, and must not write.
     Fenced(String),
     /// The job was cancelled, for this reason.
@@ -46,12 +46,12 @@ pub enum StopReason {
 
 impl StopReason {
     /// Ends the job as FAILED, without a restart.
-    pub fn failed(exit: Exit, created: bool) -> Self {
+    pub(crate) fn failed(exit: Exit, created: bool) -> Self {
         Self::Over { state: JobState::Failed, exit, created }
     }
 
     /// Marks an ended job as created if `is_created`.
-    pub fn with_created(self, is_created: bool) -> Self {
+    pub(crate) fn with_created(self, is_created: bool) -> Self {
         match self {
             Self::Over { state, exit, created } => Self::Over { state, exit, created: created || is_created },
             other => other,

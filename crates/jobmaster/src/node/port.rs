@@ -27,7 +27,7 @@ pub(super) struct NodePort {
 
 impl NodePort {
     /// Loads the TLS files.
-    pub fn load(options: &NodeOptions) -> Result<Self, NodeError> {
+    pub(crate) fn load(options: &NodeOptions) -> Result<Self, NodeError> {
         let host = &options.host;
         let (addr, last_port) = host.node_ports();
         let listen = Listen {
@@ -59,7 +59,7 @@ impl NodePort {
         Ok(Self { protection, listen, last_port })
     }
 
-    pub async fn bind(&self) -> Result<TcpListener, BindError> {
+    pub(crate) async fn bind(&self) -> Result<TcpListener, BindError> {
         Binding::new(self.listen)
             .up_to(self.last_port)
             .protected(self.protection.security.is_enabled())
@@ -68,7 +68,7 @@ impl NodePort {
     }
 
     /// Serves `app` until the shutdown.
-    pub fn serve(self, listener: TcpListener, app: Router, kv: Arc<dyn Kv>, shutdown: &Shutdown) {
+    pub(crate) fn serve(self, listener: TcpListener, app: Router, kv: Arc<dyn Kv>, shutdown: &Shutdown) {
         let PortSecurity { security, acceptor, guard, .. } = self.protection;
         let layer = middleware::from_fn_with_state(security.confines_nodes(), authorize);
         let app = if security.is_enabled() { app.layer(layer) } else { app };

@@ -23,7 +23,7 @@ use crate::supervisor::pipes::GuardPipes;
 
 /// The timing of a node's lease.
 #[derive(Debug, Clone, Copy)]
-pub struct LeaseTiming {
+pub(crate) struct LeaseTiming {
     /// The TTL to request.
     pub ttl: Duration,
     /// The interval between renewals.
@@ -33,7 +33,7 @@ pub struct LeaseTiming {
 }
 
 /// Opens the sessions of a node.
-pub struct Registrar {
+pub(crate) struct Registrar {
     /// The client of the store.
     pub kv: Arc<dyn Kv>,
     /// The node's name.
@@ -51,7 +51,7 @@ pub struct Registrar {
 
 impl Registrar {
     /// Retries until the node is registered, then starts the renewal thread.
-    pub async fn register(&self, waiting: impl Fn(&str)) -> ActiveSession {
+    pub(crate) async fn register(&self, waiting: impl Fn(&str)) -> ActiveSession {
         let mut registration = Registration::new(&*self.kv, &self.name, &self.node, self.pace.ttl);
         registration.retry = Policy::UNAVAILABLE;
         registration.unused_lease = UnusedLease::Revoke;

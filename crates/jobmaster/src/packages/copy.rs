@@ -28,7 +28,7 @@ use crate::state::metrics::End;
 /// Why this node's copy of a package could not be fetched or changed.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
-pub enum EnsureError {
+pub(crate) enum EnsureError {
     /// The records do not allow it.
     Refused(#[from] Rejection),
     /// The disk or the sources failed.
@@ -38,7 +38,7 @@ pub enum EnsureError {
 /// A failure of the disk or of the nodes to fetch from.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{why}")]
-pub struct CopyError {
+pub(crate) struct CopyError {
     /// The error code: `ENOSPC`, `EIO`, `NO_SOURCE`, ...
     pub code: &'static str,
     /// The error message.
@@ -47,7 +47,7 @@ pub struct CopyError {
 
 impl CopyError {
     /// Plans the write that marks this node's copy as FAILED with this error.
-    pub fn plan(&self, view: &View, report: &CopyReport) -> Result<Plan<()>, Rejection> {
+    pub(crate) fn plan(&self, view: &View, report: &CopyReport) -> Result<Plan<()>, Rejection> {
         let planner = if self.code == "ENOSPC" { disk_full } else { failed };
         planner(view, report, &self.why)
     }
@@ -73,7 +73,7 @@ impl From<Rejection> for CopyError {
 
 /// Who needs a copy. A job may still use a package that is being removed.
 #[derive(Debug, Clone, Copy)]
-pub enum Requester<'a> {
+pub(crate) enum Requester<'a> {
     /// The node itself: its package agent or a pull.
     Node,
     /// A job that has pinned the package and may start here later.
@@ -119,7 +119,7 @@ fn from_record(record: &Manifest, digest: &str) -> Result<DiskManifest, String> 
 
 /// Makes the package PRESENT on this node under `package.op`. Calls for one package are serialized: the first one
 /// fetches it, and the others find it on disk.
-pub async fn ensure(
+pub(crate) async fn ensure(
     host: &Host,
     session: &ActiveSession,
     package: &PackageRef,
@@ -223,7 +223,7 @@ fn is_usable(row: &Copy, report: &CopyReport) -> bool {
 }
 
 /// Reads a scope from the store, retrying until that succeeds or the session is lost.
-pub async fn load(host: &Host, session: &ActiveSession, scope: Scope) -> Result<View, Rejection> {
+pub(crate) async fn load(host: &Host, session: &ActiveSession, scope: Scope) -> Result<View, Rejection> {
     let mut backoff = Policy::UNAVAILABLE.start();
     loop {
         match View::load(&*host.kv, scope.clone()).await {
@@ -292,7 +292,7 @@ async fn fetch(
 }
 
 /// Loads a package's manifest from the store.
-pub async fn manifest_of(
+pub(crate) async fn manifest_of(
     host: &Host,
     session: &ActiveSession,
     found: &Unit,
@@ -307,14 +307,14 @@ pub async fn manifest_of(
 }
 
 /// Builds this incarnation's report on its copy, on behalf of no job.
-pub fn report(session: &ActiveSession, package: &PackageRef) -> CopyReport {
+pub(crate) fn report(session: &ActiveSession, package: &PackageRef) -> CopyReport {
     CopyReport { unit: package.unit.clone(), op: package.op.clone(), me: session.me.clone(), for_job: None }
 }
 
 /// Deletes this node's copy: checks that the records allow it, moves the files to the trash, deletes the copy's record,
 /// then empties the trash. Registered files are deleted only if the package was READY, and otherwise returned to their
 /// owner. A crash can leave a record without files, which the node deletes after it restarts.
-pub async fn drop_copy(
+pub(crate) async fn drop_copy(
     host: &Host,
     session: &ActiveSession,
     package: &PackageRef,
@@ -355,7 +355,11 @@ pub async fn drop_copy(
 
 /// Disposes of a copy whose operation is not in the watch cache, after a linearizable read confirms that. The read is
 /// conclusive because an operation is recorded before its package reaches the disk.
-pub async fn forget(host: &Host, session: &ActiveSession, package: &PackageRef) -> Result<(), EnsureError> {
+pub(crate) async fn forget(
+    host: &Host,
+    session: &ActiveSession,
+    package: &PackageRef,
+) -> Result<(), EnsureError> {
     let key = UnitKey::new(&package.unit);
     let view = load(host, session, Scope::default().and_key(&key)).await?;
     let known = view.get(&key)?;

@@ -27,7 +27,7 @@ const NAME: &str = "leftovers";
 const PAGE: usize = 64;
 
 /// Collects garbage until the session is lost.
-pub async fn run(host: Arc<Host>, session: ActiveSession) {
+pub(crate) async fn run(host: Arc<Host>, session: ActiveSession) {
     let rounds = host.rounds.of(NAME);
     loop {
         let mut round = Round::begin();

@@ -14,7 +14,7 @@ pub(crate) enum FileModes {
 
 impl FileModes {
     /// Returns whether the manifest of a stored package includes modes.
-    pub fn of(package: &Unit) -> Self {
+    pub(crate) fn of(package: &Unit) -> Self {
         if package.records_modes() { Self::Recorded } else { Self::Omitted }
     }
 }

@@ -28,7 +28,7 @@ use crate::transfer::error::CreateError;
 pub(crate) const FIRST_EPOCH: u64 = 1;
 
 /// A create or registration, which this node coordinates for as long as this value lives.
-pub struct Operation {
+pub(crate) struct Operation {
     /// The node's shared state.
     pub host: Arc<Host>,
     /// The package's name and version.
@@ -70,13 +70,13 @@ impl Drop for CoordinatorGuard {
 
 impl Operation {
     /// Starts an operation with a random id. The timeout runs from now.
-    pub fn new(host: Arc<Host>, unit: UnitId, timeout: Duration) -> Self {
+    pub(crate) fn new(host: Arc<Host>, unit: UnitId, timeout: Duration) -> Self {
         let op = format!("{:032x}", rand::random::<u128>());
         Self::start(host, PackageRef { unit, op }, FIRST_EPOCH, timeout)
     }
 
     /// Continues another node's operation under a new epoch.
-    pub fn taken_over(host: Arc<Host>, package: &PackageRef, epoch: u64, timeout: Duration) -> Self {
+    pub(crate) fn taken_over(host: Arc<Host>, package: &PackageRef, epoch: u64, timeout: Duration) -> Self {
         Self::start(host, package.clone(), epoch, timeout)
     }
 
@@ -87,12 +87,12 @@ impl Operation {
     }
 
     /// Sets the request id whose record gets the outcome.
-    pub fn with_request(self, request: Option<String>) -> Self {
+    pub(crate) fn with_request(self, request: Option<String>) -> Self {
         Self { request, ..self }
     }
 
     /// Returns the keys of the package and of the request.
-    pub fn scope(&self) -> Scope {
+    pub(crate) fn scope(&self) -> Scope {
         let scope = Scope::operation(&self.unit);
         match &self.request {
             Some(request_id) => scope.and_request(request_id),
@@ -102,7 +102,7 @@ impl Operation {
 
     /// Waits until no other operation of this node writes the manifest. All packages with equal content share that record,
     /// so of concurrent writes only one succeeds, and the others' retries would flood the store.
-    pub async fn lock_manifest(&self, digest: &str) -> Result<OwnedMutexGuard<()>, CreateError> {
+    pub(crate) async fn lock_manifest(&self, digest: &str) -> Result<OwnedMutexGuard<()>, CreateError> {
         let locked = timeout_at(self.deadline, self.host.manifest_writes.of(digest).lock_owned()).await;
         locked.map_err(|_| {
             CreateError::TimedOut("too many packages with the same content are being created".into())
@@ -251,7 +251,7 @@ impl Operation {
     }
 
     /// Reads the package's status from the store.
-    pub async fn status(&self) -> Result<PackageStatus, CreateError> {
+    pub(crate) async fn status(&self) -> Result<PackageStatus, CreateError> {
         let view = View::load(&*self.host.kv, Scope::version(&self.unit)).await;
         let view = view.map_err(|e| CreateError::Unknown(e.to_string()))?;
         Ok(package_status(&view, &self.unit)?)

@@ -26,13 +26,13 @@ pub(super) struct PackageWatch<'a> {
 }
 
 impl<'a> PackageWatch<'a> {
-    pub fn new(host: &'a Host, unit: &'a UnitId) -> Self {
+    pub(crate) fn new(host: &'a Host, unit: &'a UnitId) -> Self {
         let (cache, seen) = (host.views.clone(), View::default());
         Self { host, unit, cache, seen, current: None, reload_at: Instant::now(), copies: None }
     }
 
     /// Returns the current view at the first call, and waits for a newer one after that. `None` means that the node is stopping.
-    pub async fn next(&mut self) -> Option<View> {
+    pub(crate) async fn next(&mut self) -> Option<View> {
         let updated = match self.current.take() {
             Some(current) => self.with_new_copies(current).await,
             None => None,

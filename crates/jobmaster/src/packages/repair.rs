@@ -29,7 +29,7 @@ use crate::state::metrics::End;
 const NAMED: usize = 3;
 
 /// A copy on disk that must be verified before use, and the lock that protects it.
-pub struct UnverifiedCopy<'a> {
+pub(crate) struct UnverifiedCopy<'a> {
     /// The node's shared state.
     pub host: &'a Host,
     /// The session under which the copy is reported.
@@ -46,7 +46,7 @@ pub struct UnverifiedCopy<'a> {
 
 impl UnverifiedCopy<'_> {
     /// Verifies the copy, repairs it if necessary, and reports it as PRESENT.
-    pub async fn settle(self) -> Result<(), EnsureError> {
+    pub(crate) async fn settle(self) -> Result<(), EnsureError> {
         let CopyReport { unit, op, .. } = self.report;
         let scope = Scope::copy_on(unit, &self.report.me.node, self.report.for_job.as_ref());
         let manifest = manifest_of(self.host, self.session, self.found).await?;
@@ -135,7 +135,7 @@ pub(crate) async fn quick_damage(host: &Host, unit: &UnitId) -> Option<String> {
 }
 
 /// Summarizes the damaged files in one line. Returns `None` if there are none.
-pub fn describe_damage(report: &VerifyReport) -> Option<String> {
+pub(crate) fn describe_damage(report: &VerifyReport) -> Option<String> {
     let all: Vec<String> =
         report.damage().map(|(path, state)| format!("{path} {}", state.as_str())).collect();
     let more = all.len().saturating_sub(NAMED);
@@ -149,7 +149,7 @@ pub fn describe_damage(report: &VerifyReport) -> Option<String> {
 
 /// Marks this node's copy as CORRUPT, so that the agent replaces it. A record that is already unusable is not changed.
 /// Returns true if the record is now CORRUPT.
-pub async fn mark_corrupt(
+pub(crate) async fn mark_corrupt(
     host: &Host,
     session: &ActiveSession,
     package: &PackageRef,

@@ -28,7 +28,7 @@ pub(crate) struct Recording {
 }
 
 impl Recording {
-    pub fn all() -> Vec<Self> {
+    pub(crate) fn all() -> Vec<Self> {
         let entries = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata")).unwrap();
         let releases = entries.map(|entry| entry.unwrap().path()).filter(|path| path.is_dir());
         let all: Vec<_> = releases.map(Self::load).collect();
@@ -73,17 +73,17 @@ impl Recording {
         fs::read(self.source.join(name)).unwrap_or_else(|error| panic!("failed to read {name}: {error}"))
     }
 
-    pub fn work_dir(&self) -> &Path {
+    pub(crate) fn work_dir(&self) -> &Path {
         &self.work_dir
     }
 
     /// Returns the id of a job that the README names.
-    pub fn job(&self, name: &str) -> &str {
+    pub(crate) fn job(&self, name: &str) -> &str {
         &self.index.jobs[name]
     }
 
     /// Returns that job's only attempt.
-    pub fn attempt(&self, name: &str) -> AttemptDir {
+    pub(crate) fn attempt(&self, name: &str) -> AttemptDir {
         AttemptDir::at(self.work_dir.join("jobs").join(self.job(name)).join("1"))
     }
 }

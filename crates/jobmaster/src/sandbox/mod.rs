@@ -52,7 +52,7 @@ pub(crate) struct Sandbox<'a> {
 
 impl<'a> Sandbox<'a> {
     /// `tools` are the installations that the program needs.
-    pub fn new(
+    pub(crate) fn new(
         config: &HostConfig,
         level: &'a Level,
         dir: &'a AttemptDir,
@@ -62,24 +62,24 @@ impl<'a> Sandbox<'a> {
     }
 
     /// Lets the job write to a directory in the work directory that outlasts its attempt. Its parent is the job's own too.
-    pub fn keep(&mut self, dir: &'a Path) {
+    pub(crate) fn keep(&mut self, dir: &'a Path) {
         self.policy.add_own(dir);
         self.kept = Some(dir);
     }
 
     /// Lets the job read directories that another job may be able to write to. Their paths have no links.
-    pub fn show_state(&mut self, directories: &'a [PathBuf]) {
+    pub(crate) fn show_state(&mut self, directories: &'a [PathBuf]) {
         self.state = directories;
     }
 
     /// Returns true if the job's user could read this file, and it is not hidden.
-    pub fn may_read(&self, path: &Path) -> bool {
+    pub(crate) fn may_read(&self, path: &Path) -> bool {
         let access = if path.is_dir() { READ | EXECUTE } else { READ };
         !self.policy.hides(path) && (!self.level.changes_user || permits(&self.level.account, path, access))
     }
 
     /// Logs the shared directories that jobs will fail to write to.
-    pub fn warn_of_unwritable_paths(&self) {
+    pub(crate) fn warn_of_unwritable_paths(&self) {
         for path in self.policy.unwritable(&self.level.account) {
             let (path, user) = (path.display(), &self.level.account.name);
             tracing::warn!(%path, user, "the user of jobs lacks write permission on a path of job.sandbox.write-paths");
@@ -88,7 +88,7 @@ impl<'a> Sandbox<'a> {
 
     /// Creates the attempt's directories, adds its variables to `spec`, and returns the guard's plan. The job can read
     /// `packages`, and the `launch_files` that the node wrote for it.
-    pub fn prepare(
+    pub(crate) fn prepare(
         &self,
         spec: &mut Spec,
         packages: &[PathBuf],

@@ -25,7 +25,7 @@ pub(super) struct Resolved {
 
 impl Resolved {
     /// Resolves as much of `path` as exists.
-    pub fn of(path: &Path) -> Self {
+    pub(crate) fn of(path: &Path) -> Self {
         let mut resolved = Self { path: "/".into(), links: Vec::new() };
         resolved.follow(&std::path::absolute(path).unwrap_or_else(|_| path.to_owned()));
         resolved
@@ -49,14 +49,14 @@ impl Resolved {
     }
 
     /// Returns true if a job that sees `dir` can follow the whole way to this path.
-    pub fn is_within(&self, dir: &Self) -> bool {
+    pub(crate) fn is_within(&self, dir: &Self) -> bool {
         let is_visible =
             |link: &(PathBuf, PathBuf)| dir.links.contains(link) || link.0.starts_with(&dir.path);
         self.path.starts_with(&dir.path) && self.links.iter().all(is_visible)
     }
 
     /// Returns true if the path, or a link on the way to it, is `dir` or inside it.
-    pub fn depends_on(&self, dir: &Path) -> bool {
+    pub(crate) fn depends_on(&self, dir: &Path) -> bool {
         self.path.starts_with(dir) || self.links.iter().any(|(link, _)| link.starts_with(dir))
     }
 }
@@ -69,7 +69,7 @@ pub(super) struct Hidden {
 }
 
 impl Hidden {
-    pub fn new<'a>(paths: impl Iterator<Item = &'a Path>) -> Self {
+    pub(crate) fn new<'a>(paths: impl Iterator<Item = &'a Path>) -> Self {
         let mut hidden = Self { paths: Vec::new(), unless_named: HOST_TMP.map(PathBuf::from).to_vec() };
         for path in paths {
             let resolved = Resolved::of(path);
@@ -84,12 +84,12 @@ impl Hidden {
     }
 
     /// Returns true if this resolved path is hidden.
-    pub fn contains(&self, path: &Path) -> bool {
+    pub(crate) fn contains(&self, path: &Path) -> bool {
         self.paths.iter().any(|hidden| hidden.path == path)
     }
 
     /// Returns true if `path` is left out of the visible directory `dir`.
-    pub fn omits(&self, dir: &Path, path: &Path) -> bool {
+    pub(crate) fn omits(&self, dir: &Path, path: &Path) -> bool {
         let mut all = self.paths.iter().map(|hidden| &hidden.path).chain(&self.unless_named);
         all.any(|hidden| hidden != dir && hidden.starts_with(dir) && path.starts_with(hidden))
     }
@@ -110,7 +110,7 @@ pub(super) struct Visible {
 
 impl Visible {
     /// Adds a path with all its content, if it exists.
-    pub fn add(&mut self, resolved: &Resolved, is_writable: bool) {
+    pub(crate) fn add(&mut self, resolved: &Resolved, is_writable: bool) {
         if resolved.path.exists() {
             self.links.extend(resolved.links.iter().cloned());
             self.binds.insert(resolved.path.clone(), is_writable);
@@ -118,7 +118,7 @@ impl Visible {
     }
 
     /// Adds a path read-only, without what is hidden, if it exists.
-    pub fn add_without(&mut self, resolved: &Resolved, hidden: &Hidden, user: &Account) {
+    pub(crate) fn add_without(&mut self, resolved: &Resolved, hidden: &Hidden, user: &Account) {
         if resolved.path.exists() && !hidden.contains(&resolved.path) {
             self.links.extend(resolved.links.iter().cloned());
             self.add_entries(&resolved.path, hidden, user);
@@ -146,7 +146,7 @@ impl Visible {
     }
 
     /// Replaces a visible file with a link to `copy`, which must be visible too.
-    pub fn redirect(&mut self, file: &Path, copy: PathBuf) {
+    pub(crate) fn redirect(&mut self, file: &Path, copy: PathBuf) {
         // A file inside a visible directory is always current.
         if !file.ancestors().skip(1).any(|dir| self.binds.contains_key(dir)) {
             self.binds.remove(file);
@@ -154,7 +154,7 @@ impl Visible {
         }
     }
 
-    pub fn binds(&self) -> Vec<Bind> {
+    pub(crate) fn binds(&self) -> Vec<Bind> {
         self.binds
             .iter()
             .map(|(path, is_writable)| Bind {
@@ -165,7 +165,7 @@ impl Visible {
             .collect()
     }
 
-    pub fn links(&self) -> Vec<(PathBuf, PathBuf)> {
+    pub(crate) fn links(&self) -> Vec<(PathBuf, PathBuf)> {
         self.links.clone().into_iter().collect()
     }
 }

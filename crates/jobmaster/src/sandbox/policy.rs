@@ -37,7 +37,7 @@ pub(super) struct Policy {
 
 impl Policy {
     /// `tools` are the installations of Java and Flink.
-    pub fn of(config: &HostConfig, tools: &[PathBuf]) -> Result<Self, ConfigError> {
+    pub(crate) fn of(config: &HostConfig, tools: &[PathBuf]) -> Result<Self, ConfigError> {
         let mut hidden = secrets_of(config);
         hidden.extend(config.sandbox.hidden_paths.iter().cloned().chain(HIDDEN_PATHS.map(String::from)));
         let hidden = Hidden::new(hidden.iter().map(Path::new));
@@ -87,17 +87,17 @@ impl Policy {
     }
 
     /// Lets one job write to a directory that the node has made for it, which may be inside the work directory.
-    pub fn add_own(&mut self, dir: &Path) {
+    pub(crate) fn add_own(&mut self, dir: &Path) {
         self.writable.push(Resolved::of(dir));
     }
 
     /// Returns true if `path` leads to a hidden file.
-    pub fn hides(&self, path: &Path) -> bool {
+    pub(crate) fn hides(&self, path: &Path) -> bool {
         self.hidden.contains(&Resolved::of(path).path)
     }
 
     /// Returns true if every job sees `path`, which need not exist.
-    pub fn shares(&self, path: &Path) -> bool {
+    pub(crate) fn shares(&self, path: &Path) -> bool {
         let resolved = Resolved::of(path);
         let shows = |dir: &Resolved| resolved.is_within(dir) && !self.hidden.omits(&dir.path, &resolved.path);
         self.readable.iter().any(shows) || self.writable.iter().any(|dir| resolved.is_within(dir))
@@ -105,7 +105,7 @@ impl Policy {
 
     /// Returns true if a path without links contains a hidden one, or is inside one. A hidden directory that contains
     /// `visible_dir` does not count.
-    pub fn overlaps_hidden(&self, path: &Path, visible_dir: Option<&Path>) -> bool {
+    pub(crate) fn overlaps_hidden(&self, path: &Path, visible_dir: Option<&Path>) -> bool {
         self.hidden.paths.iter().map(|hidden| &hidden.path).any(|hidden| {
             hidden.starts_with(path)
                 || (path.starts_with(hidden) && !visible_dir.is_some_and(|dir| dir.starts_with(hidden)))
@@ -113,7 +113,7 @@ impl Policy {
     }
 
     /// Returns the shared writable paths whose mode does not let `user` write.
-    pub fn unwritable(&self, user: &Account) -> Vec<&Path> {
+    pub(crate) fn unwritable(&self, user: &Account) -> Vec<&Path> {
         let paths = self.writable.iter().map(|resolved| resolved.path.as_path());
         paths.filter(|path| !permits(user, path, WRITE)).collect()
     }
@@ -131,7 +131,7 @@ impl Policy {
     }
 
     /// Returns the paths that one attempt may open if it stays on the host's file system.
-    pub fn landlock_paths(&self, dir: &AttemptDir, inputs: &[PathBuf], user: &Account) -> Vec<Bind> {
+    pub(crate) fn landlock_paths(&self, dir: &AttemptDir, inputs: &[PathBuf], user: &Account) -> Vec<Bind> {
         let mut visible = self.visible(dir, inputs, user);
         for path in HOST_READ_PATHS {
             visible.add(&Resolved::of(Path::new(path)), false);
@@ -148,13 +148,13 @@ impl Policy {
     }
 
     /// Returns the readable paths that are single files, which the host may replace while a job runs.
-    pub fn single_files(&self) -> Vec<PathBuf> {
+    pub(crate) fn single_files(&self) -> Vec<PathBuf> {
         let all = self.named.iter().cloned().chain(HOST_READ_PATHS.map(PathBuf::from));
         all.filter(|path| path.is_file() && !self.hides(path)).collect()
     }
 
     /// Returns the root file system of one attempt.
-    pub fn root(&self, dir: &AttemptDir, inputs: &[PathBuf], user: &Account) -> Root {
+    pub(crate) fn root(&self, dir: &AttemptDir, inputs: &[PathBuf], user: &Account) -> Root {
         let mut visible = self.visible(dir, inputs, user);
         let files = resolver::FILES.map(|name| (Path::new("/etc").join(name), self.resolver.path.join(name)));
         // The directory has the copies of all of them.

@@ -23,7 +23,7 @@ pub(crate) struct StateAccess<'a> {
 }
 
 impl<'a> StateAccess<'a> {
-    pub fn new(
+    pub(crate) fn new(
         config: &HostConfig,
         level: Option<&'a Level>,
         root: Option<&'a Path>,
@@ -34,19 +34,19 @@ impl<'a> StateAccess<'a> {
     }
 
     /// Returns true if every job sees this path.
-    pub fn is_shared(&self, path: &Path) -> bool {
+    pub(crate) fn is_shared(&self, path: &Path) -> bool {
         self.policy.as_ref().is_none_or(|policy| policy.shares(path))
     }
 
     /// Returns the name under which records have an absolute path.
-    pub fn name(&self, path: &Path) -> String {
+    pub(crate) fn name(&self, path: &Path) -> String {
         let mut roots = self.root.iter().flat_map(|(configured, real)| [*configured, real.as_path()]);
         let relative = roots.find_map(|root| path.strip_prefix(root).ok());
         relative.filter(|relative| !relative.as_os_str().is_empty()).unwrap_or(path).display().to_string()
     }
 
     /// Returns the path of a [name](Self::name), or `None` if no job may have that directory.
-    pub fn grantable_path(&self, name: &str) -> Option<PathBuf> {
+    pub(crate) fn grantable_path(&self, name: &str) -> Option<PathBuf> {
         let (name, root) = (Path::new(name), self.root.as_ref().map(|(_, real)| real.as_path()));
         let path = if name.is_absolute() { name.to_owned() } else { root?.join(name) };
         let is_plain = path.components().skip(1).all(|part| matches!(part, Component::Normal(_)));
@@ -60,7 +60,7 @@ impl<'a> StateAccess<'a> {
     }
 
     /// Returns the user of jobs if the mode of `path` does not let it read.
-    pub fn denied_user(&self, path: &Path) -> Option<&str> {
+    pub(crate) fn denied_user(&self, path: &Path) -> Option<&str> {
         let access = if path.is_dir() { READ | EXECUTE } else { READ };
         let level =
             self.level.filter(|level| level.changes_user && !permits(&level.account, path, access))?;

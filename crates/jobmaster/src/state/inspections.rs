@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 /// This node's inspection results by operation id, which coordinators request during a registration.
 #[derive(Debug, Default)]
-pub struct Inspections {
+pub(crate) struct Inspections {
     by_op: Mutex<HashMap<String, InspectionResult>>,
 }
 
@@ -20,7 +20,7 @@ pub(crate) enum InspectionResult {
 
 impl Inspections {
     /// Returns the inspection result of an operation, if this node has one.
-    pub fn finding(&self, op: &str) -> Option<Finding> {
+    pub(crate) fn finding(&self, op: &str) -> Option<Finding> {
         Some(match self.by_op.lock().get(op)? {
             InspectionResult::Files(found) => Finding::Found { files: found.manifest.clone() },
             InspectionResult::Refused(finding) => finding.clone(),
@@ -28,7 +28,7 @@ impl Inspections {
     }
 
     /// Removes the inspections that are no longer requested.
-    pub fn retain(&self, is_needed: impl Fn(&str) -> bool) {
+    pub(crate) fn retain(&self, is_needed: impl Fn(&str) -> bool) {
         self.by_op.lock().retain(|op, _| is_needed(op));
     }
 

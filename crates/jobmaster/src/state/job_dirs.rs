@@ -33,22 +33,22 @@ impl Drop for InUse {
 
 impl JobDirLocks {
     /// Runs a JobMaster's `work`, after any deletion of the job's directory that has begun.
-    pub async fn while_in_use<T>(self: Arc<Self>, job: JobId, work: impl Future<Output = T>) -> T {
+    pub(crate) async fn while_in_use<T>(self: Arc<Self>, job: JobId, work: impl Future<Output = T>) -> T {
         let lock = self.locks.of(job.as_str()).lock_owned().await;
         let _in_use = InUse { lock: Some(lock), job, locks: self };
         work.await
     }
 
     /// Locks a job's directory for its deletion, unless it is in use.
-    pub fn try_lock(&self, job: &JobId) -> Option<OwnedMutexGuard<()>> {
+    pub(crate) fn try_lock(&self, job: &JobId) -> Option<OwnedMutexGuard<()>> {
         self.locks.of(job.as_str()).try_lock_owned().ok()
     }
 
-    pub fn in_use(&self) -> HashSet<JobId> {
+    pub(crate) fn in_use(&self) -> HashSet<JobId> {
         self.locks.held().iter().filter_map(|job| job.parse().ok()).collect()
     }
 
-    pub fn take_released(&self) -> HashSet<JobId> {
+    pub(crate) fn take_released(&self) -> HashSet<JobId> {
         std::mem::take(&mut self.released.lock())
     }
 }

@@ -24,7 +24,7 @@ const RECHECK: Duration = Duration::from_millis(250);
 
 /// A started attempt and its JobMaster's state for it.
 #[derive(Debug)]
-pub struct RunningAttempt {
+pub(crate) struct RunningAttempt {
     /// The job as it was when the attempt was started.
     pub job: Job,
     /// The owner's epoch.
@@ -58,18 +58,18 @@ impl RunningAttempt {
 
 /// The attempts that are running without a JobMaster, by job id.
 #[derive(Debug, Default)]
-pub struct KeptAttempts {
+pub(crate) struct KeptAttempts {
     running: Mutex<HashMap<JobId, RunningAttempt>>,
 }
 
 impl KeptAttempts {
     /// Keeps an attempt running for the next session's JobMaster.
-    pub fn leave(&self, job: JobId, running: RunningAttempt) {
+    pub(crate) fn leave(&self, job: JobId, running: RunningAttempt) {
         self.running.lock().insert(job, running);
     }
 
     /// Removes and returns all kept attempts.
-    pub fn take(&self) -> Vec<(JobId, RunningAttempt)> {
+    pub(crate) fn take(&self) -> Vec<(JobId, RunningAttempt)> {
         self.running.lock().drain().collect()
     }
 
@@ -124,7 +124,7 @@ impl KeptAttempts {
 
     /// Stops all kept attempts at shutdown, with `grace` between SIGTERM and SIGKILL. The node reports them when it
     /// starts again.
-    pub async fn end(&self, grace: Duration) {
+    pub(crate) async fn end(&self, grace: Duration) {
         join_all(self.take().into_iter().map(|(_, running)| running.end(grace))).await;
     }
 

@@ -7,17 +7,17 @@ use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 
 /// A held lock. Blocking disk work keeps a clone, so the lock outlives a cancelled caller.
-pub type OperationLock = Arc<OwnedMutexGuard<()>>;
+pub(crate) type OperationLock = Arc<OwnedMutexGuard<()>>;
 
 /// The locks, by operation id.
 #[derive(Debug, Default)]
-pub struct OperationLocks {
+pub(crate) struct OperationLocks {
     locks: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
 }
 
 impl OperationLocks {
     /// The lock of an operation.
-    pub fn of(&self, op: &str) -> Arc<tokio::sync::Mutex<()>> {
+    pub(crate) fn of(&self, op: &str) -> Arc<tokio::sync::Mutex<()>> {
         let mut locks = self.locks.lock();
         // Remove locks that have no holder and no waiter.
         locks.retain(|_, lock| Arc::strong_count(lock) > 1);

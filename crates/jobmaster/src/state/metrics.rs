@@ -12,14 +12,14 @@ use crate::supervisor::pipes::GuardPipes;
 
 /// The label set for the outcome of an attempt, a fetch, a create or a registration.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub struct End {
+pub(crate) struct End {
     /// The outcome, such as `ok` or `failed`.
     pub end: &'static str,
 }
 
 /// The metrics of a node.
 #[derive(Debug, Clone, Default)]
-pub struct NodeMetrics {
+pub(crate) struct NodeMetrics {
     /// Attempts that are running.
     pub running: Gauge,
     /// Attempts that ended, by outcome.
@@ -42,7 +42,7 @@ pub struct NodeMetrics {
 
 impl NodeMetrics {
     /// Creates the metrics and adds them to the registry.
-    pub fn register(metrics: &Metrics) -> Self {
+    pub(crate) fn register(metrics: &Metrics) -> Self {
         let ours = Self::default();
         metrics.with(|registry| {
             let m = ours.clone();

@@ -52,7 +52,7 @@ use crate::transfer::fan_out::FanOut;
 use crate::transfer::upload::Uploads;
 
 /// The state that the subsystems of one node share.
-pub struct Host {
+pub(crate) struct Host {
     /// The node's options.
     pub options: NodeOptions,
     /// The client of the store.
@@ -139,7 +139,7 @@ impl Host {
 
     /// Commits a plan, retrying store errors until the session is lost. The error is the planner's rejection, or FENCED
     /// if the session was lost.
-    pub async fn commit<T: Send>(
+    pub(crate) async fn commit<T: Send>(
         &self,
         session: &ActiveSession,
         scope: &Scope,
@@ -168,7 +168,7 @@ impl Host {
     }
 
     /// Runs `work` on the package store, on the blocking thread pool.
-    pub async fn on_disk<T: Send + 'static>(
+    pub(crate) async fn on_disk<T: Send + 'static>(
         &self,
         work: impl FnOnce(&PackageStore) -> T + Send + 'static,
     ) -> T {

@@ -11,18 +11,18 @@ pub(crate) type Reread = (UnitId, oneshot::Sender<()>);
 pub(crate) struct Rereads(mpsc::UnboundedSender<Reread>);
 
 impl Rereads {
-    pub fn channel() -> (Self, mpsc::UnboundedReceiver<Reread>) {
+    pub(crate) fn channel() -> (Self, mpsc::UnboundedReceiver<Reread>) {
         let (sender, receiver) = mpsc::unbounded_channel();
         (Self(sender), receiver)
     }
 
     /// Returns when the views have the package's current records, or the cache has stopped.
-    pub async fn read(&self, unit: &UnitId) {
+    pub(crate) async fn read(&self, unit: &UnitId) {
         let _ = self.request(unit).await;
     }
 
     /// Has the package read when the result is dropped, which also covers a task that is cancelled.
-    pub fn afterwards<'a>(&'a self, unit: &'a UnitId) -> RereadGuard<'a> {
+    pub(crate) fn afterwards<'a>(&'a self, unit: &'a UnitId) -> RereadGuard<'a> {
         RereadGuard { rereads: self, unit }
     }
 

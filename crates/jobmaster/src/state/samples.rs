@@ -22,12 +22,12 @@ pub(crate) struct Publisher<'a> {
 }
 
 impl Samples {
-    pub fn publisher<'a>(&'a self, job: &'a JobId) -> Publisher<'a> {
+    pub(crate) fn publisher<'a>(&'a self, job: &'a JobId) -> Publisher<'a> {
         Publisher { samples: self, job }
     }
 
     /// Returns the samples whose number is above `after`. A number that is not yet reached is of an earlier process.
-    pub fn after(&self, after: u64) -> JobSamples {
+    pub(crate) fn after(&self, after: u64) -> JobSamples {
         let (last, samples) = &*self.0.lock();
         let newer = samples.iter().filter(|(_, (number, ..))| *number > after || after > *last);
         let samples = newer.map(|(job, (_, at, sample))| JobSample {
@@ -40,7 +40,7 @@ impl Samples {
 }
 
 impl Publisher<'_> {
-    pub fn publish(&self, sample: Sample) {
+    pub(crate) fn publish(&self, sample: Sample) {
         let (last, samples) = &mut *self.samples.0.lock();
         *last += 1;
         samples.insert(self.job.clone(), (*last, Instant::now(), sample));

@@ -39,7 +39,7 @@ pub(crate) struct Findings {
 
 impl Findings {
     /// The other faults stay, because a dispatcher shares its registration with the node that it hosts.
-    pub fn apply_to(&self, node: &mut Node) {
+    pub(crate) fn apply_to(&self, node: &mut Node) {
         node.java.clone_from(&self.java);
         for (fault, text) in &self.faults {
             node.set_fault(fault, text.as_deref());
@@ -49,7 +49,11 @@ impl Findings {
 
 impl SelfTests {
     /// A Java that is not installed is known at once. Everything else counts as working until its first test.
-    pub fn new(config: &HostConfig, flink: Option<&Flink>, installations: Option<&Installations>) -> Self {
+    pub(crate) fn new(
+        config: &HostConfig,
+        flink: Option<&Flink>,
+        installations: Option<&Installations>,
+    ) -> Self {
         let client =
             flink.and_then(|flink| flink.program.clone()).map(|program| Subject::FlinkClient { program });
         let homes = installations.into_iter().flat_map(|it| it.homes.clone());
@@ -82,7 +86,7 @@ impl SelfTests {
     }
 
     /// Returns the test of what a job starts with.
-    pub fn of(&self, job: &Job) -> Option<&SelfTest> {
+    pub(crate) fn of(&self, job: &Job) -> Option<&SelfTest> {
         let runtime = match job.runtime()? {
             Runtime::DefaultFlink => Runtime::Flink(self.default_line.clone()?),
             runtime => runtime,
@@ -93,12 +97,12 @@ impl SelfTests {
 
 impl SelfTest {
     /// Requests a test, unless one has begun since this time.
-    pub fn request(&self, since: Instant) {
+    pub(crate) fn request(&self, since: Instant) {
         self.wanted_since.send_modify(|wanted| *wanted = since.max(*wanted));
     }
 
     /// Waits for a test that begins now or later, and returns its failure.
-    pub async fn failure_now(&self) -> Option<Failure> {
+    pub(crate) async fn failure_now(&self) -> Option<Failure> {
         let now = Instant::now();
         self.request(now);
         let mut latest = self.latest.subscribe();

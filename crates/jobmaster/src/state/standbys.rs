@@ -37,7 +37,11 @@ pub(crate) struct Standbys(Mutex<HashMap<JobId, Weak<Standby>>>);
 
 impl Standbys {
     /// Returns `None` while the application's previous standby is still ending.
-    pub fn register(&self, application: &JobId, demand: Resources) -> Option<(Arc<Standby>, ProcessLock)> {
+    pub(crate) fn register(
+        &self,
+        application: &JobId,
+        demand: Resources,
+    ) -> Option<(Arc<Standby>, ProcessLock)> {
         let mut all = self.0.lock();
         all.retain(|_, standby| standby.strong_count() > 0);
         if all.contains_key(application) {
@@ -50,12 +54,12 @@ impl Standbys {
     }
 
     /// Returns the capacity that an application takes over from its standby.
-    pub fn demand(&self, application: &JobId) -> Resources {
+    pub(crate) fn demand(&self, application: &JobId) -> Resources {
         self.of(application).map(|standby| standby.demand).unwrap_or_default()
     }
 
     /// Makes the application's standby leave this node, and returns its process.
-    pub async fn take(&self, application: &JobId) -> Option<WaitingProcess> {
+    pub(crate) async fn take(&self, application: &JobId) -> Option<WaitingProcess> {
         let standby = self.of(application)?;
         standby.wanted.cancel();
         standby.process.lock().await.take()

@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 
 /// Counts uses by the package's operation id. Clones share the counts.
 #[derive(Debug, Clone, Default)]
-pub struct UsageCounts {
+pub(crate) struct UsageCounts {
     shared: Arc<Shared>,
 }
 
@@ -22,46 +22,46 @@ struct Shared {
 
 /// Marks a counted use as still waiting for the copy, so that it has opened no files.
 #[derive(Debug)]
-pub struct PendingUse {
+pub(crate) struct PendingUse {
     op: String,
     shared: Arc<Shared>,
 }
 
 /// One counted use. Drop it only when the use has no live processes.
 #[derive(Debug)]
-pub struct UsageGuard {
+pub(crate) struct UsageGuard {
     op: String,
     shared: Arc<Shared>,
 }
 
 impl UsageCounts {
     /// Counts a use until the returned guard is dropped.
-    pub fn hold(&self, op: &str) -> UsageGuard {
+    pub(crate) fn hold(&self, op: &str) -> UsageGuard {
         *self.shared.held.lock().entry(op.to_owned()).or_default() += 1;
         UsageGuard { op: op.to_owned(), shared: self.shared.clone() }
     }
 
     /// Returns the number of uses, including those that are waiting for the copy.
-    pub fn count(&self, op: &str) -> usize {
+    pub(crate) fn count(&self, op: &str) -> usize {
         self.shared.held.lock().get(op).copied().unwrap_or(0)
     }
 
     /// Marks a counted use as waiting for the copy. Drop the result while the operation's lock is still held, so that
     /// the next holder of the lock sees the use as running.
-    pub fn wait(&self, op: &str) -> PendingUse {
+    pub(crate) fn wait(&self, op: &str) -> PendingUse {
         *self.shared.waiting.lock().entry(op.to_owned()).or_default() += 1;
         PendingUse { op: op.to_owned(), shared: self.shared.clone() }
     }
 
     /// Returns the number of uses that may have opened files: those that are not waiting for the copy.
-    pub fn running(&self, op: &str) -> usize {
+    pub(crate) fn running(&self, op: &str) -> usize {
         // Read `waiting` first, so that a use that begins in between counts as running.
         let waiting = self.shared.waiting.lock().get(op).copied().unwrap_or(0);
         self.count(op).saturating_sub(waiting)
     }
 
     /// Waits until a use ends. It also returns if one has ended since the previous call.
-    pub async fn changed(&self) {
+    pub(crate) async fn changed(&self) {
         self.shared.changed.notified().await;
     }
 }

@@ -38,12 +38,12 @@ pub(crate) struct Witnesses {
 pub(crate) struct Responses(BTreeMap<Witness, Result<Vec<LeaseId>, String>>);
 
 impl Responses {
-    pub fn has_promised(&self, witness: &Witness, lease: LeaseId) -> bool {
+    pub(crate) fn has_promised(&self, witness: &Witness, lease: LeaseId) -> bool {
         matches!(self.0.get(witness), Some(Ok(leases)) if leases.contains(&lease))
     }
 
     /// Describes the first witness that has not promised for all of `leases`.
-    pub fn problem(&self, leases: &BTreeSet<LeaseId>) -> Option<String> {
+    pub(crate) fn problem(&self, leases: &BTreeSet<LeaseId>) -> Option<String> {
         self.0.iter().find_map(|(Witness { url, .. }, response)| match response {
             Ok(promised) if leases.iter().all(|lease| promised.contains(lease)) => None,
             Ok(_) => Some(format!("the dispatcher at {url} has seen the lease expire")),
@@ -53,7 +53,7 @@ impl Responses {
 }
 
 impl Witnesses {
-    pub fn new(
+    pub(crate) fn new(
         transport: &Transport,
         tls: Option<Tls>,
         name: &str,
@@ -70,7 +70,7 @@ impl Witnesses {
     }
 
     /// Asks all of `witnesses` at once to promise for `leases`.
-    pub async fn ask(
+    pub(crate) async fn ask(
         &self,
         witnesses: &BTreeSet<Witness>,
         leases: &BTreeSet<LeaseId>,
@@ -117,7 +117,7 @@ impl Witnesses {
     }
 
     /// Checks that the witnesses respond, which otherwise shows only during an outage of the store.
-    pub async fn probe(&self, rounds: &Rounds) {
+    pub(crate) async fn probe(&self, rounds: &Rounds) {
         let witnesses: BTreeSet<_> = self.current.borrow().iter().cloned().collect();
         let last_run =
             rounds.all().into_iter().find(|row| row.name == WITNESS_PROBE).and_then(|row| row.last_run);

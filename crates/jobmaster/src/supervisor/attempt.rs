@@ -36,7 +36,7 @@ use crate::supervisor::work_dir::attempts_of;
 const EXIT_POLL: std::time::Duration = std::time::Duration::from_millis(100);
 
 /// A running attempt. Dropping it closes the control pipe, which makes the guard kill the attempt.
-pub struct Attempt {
+pub(crate) struct Attempt {
     dir: AttemptDir,
     guard: Guard,
     pipe: GuardPipe,
@@ -62,7 +62,7 @@ impl fmt::Debug for Attempt {
 
 impl Attempt {
     /// Prepares the attempt's directory, deletes the oldest attempts and starts the job guard.
-    pub fn start(
+    pub(crate) fn start(
         options: &NodeOptions,
         pipes: &GuardPipes,
         dir: AttemptDir,
@@ -177,18 +177,18 @@ impl Attempt {
     }
 
     /// Returns the attempt's directory.
-    pub fn dir(&self) -> &AttemptDir {
+    pub(crate) fn dir(&self) -> &AttemptDir {
         &self.dir
     }
 
     /// Sends a command to the guard, without blocking.
-    pub fn tell(&self, order: Order) {
+    pub(crate) fn tell(&self, order: Order) {
         self.pipe.tell(order);
     }
 
     /// Waits until the attempt has no live processes, and returns the guard's exit record if it wrote one. May be
     /// called repeatedly.
-    pub async fn exited(&mut self) -> Option<ExitRecord> {
+    pub(crate) async fn exited(&mut self) -> Option<ExitRecord> {
         let waited = match &mut self.guard {
             Guard::Child(child) => orphans::wait(child).await,
             Guard::Reattached(pidfd) => until_readable(pidfd).await,

@@ -45,7 +45,7 @@ pub(crate) struct Handover {
 }
 
 impl Handover {
-    pub fn new(node: &str, job: Job, secrets: Secrets) -> Self {
+    pub(crate) fn new(node: &str, job: Job, secrets: Secrets) -> Self {
         Self { protocol: PROTOCOL, node: node.to_owned(), job, secrets }
     }
 }
@@ -56,7 +56,7 @@ pub(crate) struct HandoverFile(File);
 
 impl HandoverFile {
     /// Creates the file. A kept attempt has no permit.
-    pub fn create(handover: &Handover, permit: Option<&Permit>) -> io::Result<Self> {
+    pub(crate) fn create(handover: &Handover, permit: Option<&Permit>) -> io::Result<Self> {
         let file = Self(memfd_create("handover", MemfdFlags::CLOEXEC)?.into());
         file.0.write_all_at(&serde_json::to_vec(handover)?, PERMIT_BYTES as u64)?;
         file.save(&permit)?;
@@ -64,7 +64,7 @@ impl HandoverFile {
     }
 
     /// Replaces the permit.
-    pub fn save(&self, permit: &impl Serialize) -> io::Result<()> {
+    pub(crate) fn save(&self, permit: &impl Serialize) -> io::Result<()> {
         let mut page = serde_json::to_vec(permit)?;
         if page.len() > PERMIT_BYTES {
             return Err(io::Error::other(format!("its fences exceed {PERMIT_BYTES} bytes")));
@@ -74,7 +74,7 @@ impl HandoverFile {
     }
 
     /// Returns a descriptor for the guard.
-    pub fn share(&self) -> io::Result<File> {
+    pub(crate) fn share(&self) -> io::Result<File> {
         self.0.try_clone()
     }
 
@@ -105,16 +105,16 @@ impl HandoverFile {
 pub(crate) struct ControlPath(PathBuf);
 
 impl ControlPath {
-    pub fn of(work_dir: &Path, spec: &Spec) -> Self {
+    pub(crate) fn of(work_dir: &Path, spec: &Spec) -> Self {
         Self(work_dir.join("guards").join(format!("{}-{}", spec.job, spec.attempt)))
     }
 
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.0
     }
 
     /// Creates the FIFO, and returns the guard's end and the node's non-blocking one.
-    pub fn create(&self) -> io::Result<(OwnedFd, OwnedFd)> {
+    pub(crate) fn create(&self) -> io::Result<(OwnedFd, OwnedFd)> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(self.0.parent().unwrap_or(&self.0))?;
         self.remove();
         mknodat(CWD, &self.0, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0)?;
@@ -129,7 +129,7 @@ impl ControlPath {
         open(&self.0, OFlags::WRONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())
     }
 
-    pub fn remove(&self) {
+    pub(crate) fn remove(&self) {
         let _ = fs::remove_file(&self.0);
     }
 }
@@ -196,12 +196,12 @@ pub(crate) fn remove_stale_pipes(work_dir: &Path) {
 
 impl LiveGuard {
     /// Orders the guard to kill its attempt, without waiting for that.
-    pub fn kill(&self) {
+    pub(crate) fn kill(&self) {
         let _ = self.control.connect().map(|pipe| rustix::io::write(pipe, Order::Kill.line().as_bytes()));
     }
 
     /// Opens the guard for the node named `node`. After an error, the guard has been ordered to kill its attempt.
-    pub fn open(self, node: &str) -> Option<Survivor> {
+    pub(crate) fn open(self, node: &str) -> Option<Survivor> {
         let open = || {
             let pipe = self.control.connect()?;
             let pid = self.dir.running_guard().ok_or_else(|| io::Error::other("it has not started"))?;

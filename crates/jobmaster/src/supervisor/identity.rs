@@ -116,7 +116,7 @@ pub(crate) struct Inheritance {
 
 impl Inheritance {
     /// Reads the directory at `path`, which has no symbolic links.
-    pub fn read(path: &Path) -> io::Result<Self> {
+    pub(crate) fn read(path: &Path) -> io::Result<Self> {
         let origin = Origin::of(path)?;
         let (recorded, copied) =
             match read_optional(&path.join(ORIGIN))?.map(|json| serde_json::from_str(&json)) {
@@ -139,7 +139,7 @@ impl Inheritance {
     }
 
     /// Records the process `boot` in the directory, and returns the directory's id.
-    pub fn claim(&self, path: &Path, boot: &str) -> io::Result<String> {
+    pub(crate) fn claim(&self, path: &Path, boot: &str) -> io::Result<String> {
         if let Some(reason) = &self.copied {
             tracing::warn!(
                 reason,

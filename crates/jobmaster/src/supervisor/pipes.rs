@@ -17,7 +17,7 @@ use super::handover::HandoverFile;
 
 /// The control pipes of all leased job guards, and the renewals of the node's lease. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub struct GuardPipes {
+pub(crate) struct GuardPipes {
     shared: Arc<Shared>,
 }
 
@@ -84,7 +84,7 @@ impl Link {
 
 /// How long an attempt may run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RightToRun {
+pub(crate) enum RightToRun {
     /// As long as the lease is renewed.
     Leased,
     /// Until it is stopped, even without a lease (`on-lost-store: keep`).
@@ -93,7 +93,7 @@ pub enum RightToRun {
 
 /// The control pipe of one job guard. Dropping it makes the guard kill the attempt.
 #[derive(Debug)]
-pub struct GuardPipe {
+pub(crate) struct GuardPipe {
     handle: PermitHandle,
 }
 
@@ -106,7 +106,7 @@ pub(crate) struct PermitHandle {
 
 impl GuardPipes {
     /// The deadline as of the last acknowledged renewal.
-    pub fn deadline(&self) -> Boottime {
+    pub(crate) fn deadline(&self) -> Boottime {
         Boottime::from_ms(self.new_permit().deadline_ms())
     }
 
@@ -241,22 +241,22 @@ fn distinct<'a>(fences: impl Iterator<Item = &'a Fence>) -> Vec<Fence> {
 
 impl PermitHandle {
     /// True if the owner key is known to have this fence.
-    pub fn has_only(&self, fence: &Fence) -> bool {
+    pub(crate) fn has_only(&self, fence: &Fence) -> bool {
         self.update(|permit, _| permit.fences().eq([fence])).unwrap_or(false)
     }
 
     /// True if the attempt may outlive its lease.
-    pub fn has_witnesses(&self) -> bool {
+    pub(crate) fn has_witnesses(&self) -> bool {
         self.update(|permit, _| permit.fences().any(|fence| !fence.witnesses.is_empty())).unwrap_or(false)
     }
 
     /// Returns true if `fence`, which has the lease of the current session, may be written: see [`Permit::propose`].
-    pub fn propose(&self, fence: &Fence) -> bool {
+    pub(crate) fn propose(&self, fence: &Fence) -> bool {
         self.update(|permit, renewed_ms| permit.propose(fence, renewed_ms)).unwrap_or(false)
     }
 
     /// Notes that the proposed fence has been written.
-    pub fn confirm(&self, fence: &Fence) {
+    pub(crate) fn confirm(&self, fence: &Fence) {
         self.update(|permit, _| permit.confirm(fence));
     }
 
@@ -270,7 +270,7 @@ impl PermitHandle {
 
 impl GuardPipe {
     /// Sends a command, without blocking.
-    pub fn tell(&self, order: Order) {
+    pub(crate) fn tell(&self, order: Order) {
         self.handle.link.tell(order);
     }
 

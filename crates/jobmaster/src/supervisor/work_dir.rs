@@ -51,7 +51,7 @@ pub struct WorkDir {
 
 /// An attempt of an earlier process, which has no live processes.
 #[derive(Debug)]
-pub struct Leftover {
+pub(crate) struct Leftover {
     /// The job's id.
     pub job: JobId,
     /// The attempt's directory.
@@ -199,7 +199,7 @@ impl Leftover {
 }
 
 /// Kills the processes of an attempt that has no JobMaster. Blocks, usually for at most a few seconds.
-pub fn kill_left(dir: &AttemptDir) -> Result<(), NodeError> {
+pub(crate) fn kill_left(dir: &AttemptDir) -> Result<(), NodeError> {
     let _lock = take_lock(dir)?;
     kill_marked(&dir.mark(), &[], TAKE_OVER_WITHIN).map_err(|obstacle| not_killed(dir.path(), obstacle))?;
     dir.remove_launch_files();
@@ -241,7 +241,7 @@ fn is_absent(error: &io::Error) -> bool {
 }
 
 /// Attempts of one job, by number.
-pub fn attempts_of(job_dir: &Path) -> Vec<(u32, AttemptDir)> {
+pub(crate) fn attempts_of(job_dir: &Path) -> Vec<(u32, AttemptDir)> {
     let entries = fs::read_dir(job_dir).into_iter().flatten().flatten();
     let mut found: Vec<_> = entries
         .filter_map(|e| Some((e.file_name().to_str()?.parse().ok()?, AttemptDir::at(e.path()))))

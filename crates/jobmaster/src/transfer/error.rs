@@ -8,7 +8,7 @@ use crate::transfer::multipart::ReceiveError;
 
 /// Why creating a package failed.
 #[derive(Debug)]
-pub enum CreateError {
+pub(crate) enum CreateError {
     /// A planner rejected the request.
     Refused(Rejection),
     /// The request body could not be received or stored.
@@ -27,7 +27,7 @@ pub enum CreateError {
 
 impl CreateError {
     /// Converts a node's disk error to the error that rolls the create back.
-    pub fn of_disk(node: &str, error: &StoreError) -> Self {
+    pub(crate) fn of_disk(node: &str, error: &StoreError) -> Self {
         let text = format!("node {node} failed: {error}");
         if error.code() == "ENOSPC" { Self::Full(text) } else { Self::Undone(text) }
     }
@@ -55,7 +55,7 @@ impl From<StoreError> for CreateError {
 }
 
 /// Returns the one-line message for the package's record and the response.
-pub fn reason_of(error: &CreateError) -> String {
+pub(crate) fn reason_of(error: &CreateError) -> String {
     match error {
         CreateError::Refused(rejection) => rejection.text.clone(),
         CreateError::Received(ReceiveError::Store(error)) => error.to_string(),

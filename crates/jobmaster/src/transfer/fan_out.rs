@@ -17,7 +17,7 @@ const DOWNLOADER_TTL: Duration = Duration::from_secs(60);
 
 /// The nodes that recently downloaded each large file from this node.
 #[derive(Debug, Default)]
-pub struct FanOut {
+pub(crate) struct FanOut {
     to: Mutex<HashMap<Digest, BTreeMap<String, Instant>>>,
 }
 

@@ -11,7 +11,7 @@ const CHUNKS_IN_FLIGHT: usize = 8;
 
 /// Why a multipart body could not be staged.
 #[derive(Debug)]
-pub enum ReceiveError {
+pub(crate) enum ReceiveError {
     /// The disk failed, or a path is invalid.
     Store(StoreError),
     /// The client disconnected, or the body is malformed.
@@ -25,7 +25,7 @@ impl From<StoreError> for ReceiveError {
 }
 
 /// Stages the body's files under `op`. After an error, deletes what was received.
-pub async fn receive(store: &PackageStore, op: &str, mut body: Form) -> Result<Sealed, ReceiveError> {
+pub(crate) async fn receive(store: &PackageStore, op: &str, mut body: Form) -> Result<Sealed, ReceiveError> {
     let (store, id) = (store.clone(), op.to_owned());
     let mut staging = blocking(move || store.stage(&id)).await?;
     loop {

@@ -24,7 +24,7 @@ pub fn key_value_into_wire(kv: KeyValue) -> mvccpb::KeyValue {
 }
 
 /// Converts a key-value pair from protobuf.
-pub fn key_value_from_wire(kv: mvccpb::KeyValue) -> Arc<KeyValue> {
+pub(crate) fn key_value_from_wire(kv: mvccpb::KeyValue) -> Arc<KeyValue> {
     let mvccpb::KeyValue { key, create_revision, mod_revision, version, value, lease } = kv;
     Arc::new(KeyValue { key, value, create_revision, mod_revision, version, lease })
 }

@@ -26,7 +26,7 @@ pub(super) enum Kind {
 
 impl Kind {
     /// Returns `None` for a transaction that must be sent alone.
-    pub fn of(txn: &Txn) -> Option<Self> {
+    pub(crate) fn of(txn: &Txn) -> Option<Self> {
         if !txn.failure.is_empty()
             || txn.success.is_empty()
             || txn.success.len().max(txn.compare.len()) > MAX_NESTED
@@ -41,7 +41,7 @@ impl Kind {
     }
 
     /// Merges the first of `txns` with as many of the next as can join it.
-    pub fn merge<'a>(self, txns: impl Iterator<Item = &'a Txn>) -> (Txn, Layout) {
+    pub(crate) fn merge<'a>(self, txns: impl Iterator<Item = &'a Txn>) -> (Txn, Layout) {
         let (success, layout) = match self {
             Self::Read => merge_reads(txns),
             Self::Write => merge_writes(txns),
@@ -116,7 +116,7 @@ pub(super) enum Layout {
 }
 
 impl Layout {
-    pub fn members(&self) -> usize {
+    pub(crate) fn members(&self) -> usize {
         match self {
             Self::Reads(members) => members.len(),
             Self::Writes(count) => *count,
@@ -124,7 +124,7 @@ impl Layout {
     }
 
     /// Returns the response of each member, or `None` if `merged` does not match the request.
-    pub fn split(&self, merged: TxnReply) -> Option<Vec<TxnReply>> {
+    pub(crate) fn split(&self, merged: TxnReply) -> Option<Vec<TxnReply>> {
         let of_read = |positions: &Vec<usize>| {
             let replies =
                 positions.iter().map(|at| merged.replies.get(*at).cloned()).collect::<Option<_>>()?;

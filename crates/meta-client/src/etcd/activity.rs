@@ -21,12 +21,12 @@ pub(super) struct Activity(Arc<Mutex<Option<Instant>>>);
 
 impl Activity {
     /// A channel whose responses count as this call's activity.
-    pub fn observe(&self, line: Line) -> Observed {
+    pub(crate) fn observe(&self, line: Line) -> Observed {
         Observed { line, activity: self.clone() }
     }
 
     /// Waits for `call`; `None` once it has received nothing for `limit`.
-    pub async fn unless_silent<F: Future>(&self, limit: Duration, call: F) -> Option<F::Output> {
+    pub(crate) async fn unless_silent<F: Future>(&self, limit: Duration, call: F) -> Option<F::Output> {
         tokio::pin!(call);
         let mut left = limit;
         loop {

@@ -115,7 +115,7 @@ pub(super) struct Connections {
 }
 
 impl Connections {
-    pub fn new(
+    pub(crate) fn new(
         endpoints: impl IntoIterator<Item = impl AsRef<str>>,
         options: EtcdOptions,
         connector: Connector,
@@ -130,16 +130,16 @@ impl Connections {
     }
 
     /// Creates separate connections to the same endpoints, driven by the current runtime.
-    pub fn apart(&self) -> Option<Self> {
+    pub(crate) fn apart(&self) -> Option<Self> {
         let names = self.channels.iter().map(|(name, _)| name);
         Self::new(names, self.options.clone(), self.connector.clone()?).ok()
     }
 
-    pub fn endpoints(&self) -> Vec<String> {
+    pub(crate) fn endpoints(&self) -> Vec<String> {
         self.channels.iter().map(|(name, _)| name.clone()).collect()
     }
 
-    pub fn over(
+    pub(crate) fn over(
         channels: Vec<(String, Channel)>,
         options: EtcdOptions,
         rng: Arc<dyn Rng>,
@@ -162,36 +162,36 @@ impl Connections {
         })
     }
 
-    pub fn options(&self) -> &EtcdOptions {
+    pub(crate) fn options(&self) -> &EtcdOptions {
         &self.options
     }
 
-    pub fn rng(&self) -> &dyn Rng {
+    pub(crate) fn rng(&self) -> &dyn Rng {
         &*self.rng
     }
 
     /// Starts a backoff seeded from the client's `Rng`, so that simulations stay deterministic.
-    pub fn backoff(&self) -> Backoff {
+    pub(crate) fn backoff(&self) -> Backoff {
         Policy::CLIENT.start_seeded(self.rng.next_u64())
     }
 
-    pub fn current_name(&self) -> &str {
+    pub(crate) fn current_name(&self) -> &str {
         &self.channels[self.rotation.current()].0
     }
 
     /// Returns the index and the channel of the current endpoint.
-    pub fn current(&self) -> (usize, Line) {
+    pub(crate) fn current(&self) -> (usize, Line) {
         let at = self.rotation.current();
         (at, self.token.on(self.channels[at].1.clone()))
     }
 
     /// Returns the name and the channel of every endpoint.
-    pub fn all(&self) -> impl Iterator<Item = (&str, Line)> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = (&str, Line)> {
         self.channels.iter().map(|(name, channel)| (name.as_str(), self.token.on(channel.clone())))
     }
 
     /// Creates a channel to an address that is not one of the endpoints, with the same credentials.
-    pub fn dial(&self, url: &str) -> Result<Line, KvError> {
+    pub(crate) fn dial(&self, url: &str) -> Result<Line, KvError> {
         // An advertised URL must not downgrade the token to plain text.
         let url = match (uses_tls(&self.channels[0].0), SocketUrl::of(url)) {
             (true, Some(socket)) => socket.with_tls().to_string(),
@@ -248,12 +248,12 @@ impl Connections {
     }
 
     /// Fails over to the successor of `at`, unless another call has already done so.
-    pub fn fail_over(&self, at: usize) {
+    pub(crate) fn fail_over(&self, at: usize) {
         self.rotation.fail_over(at);
     }
 
     /// Retries `call` until it has a definite result or the deadline passes. `call` gets a channel and its timeout.
-    pub async fn call<T, F>(
+    pub(crate) async fn call<T, F>(
         &self,
         repeat: Repeat,
         call: impl FnMut(Line, Duration) -> F + Send,
@@ -265,7 +265,7 @@ impl Connections {
     }
 
     /// Like [`Self::call`], for a response of any size: an attempt continues while it shows `activity`.
-    pub async fn call_observed<T, F>(
+    pub(crate) async fn call_observed<T, F>(
         &self,
         repeat: Repeat,
         activity: &Activity,

@@ -13,17 +13,17 @@ use tonic::Status;
 pub(super) struct Attempts<F>(Vec<(usize, Pin<Box<F>>)>);
 
 impl<T, F: Future<Output = Result<T, Status>>> Attempts<F> {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self(Vec::new())
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Adds an attempt at endpoint `at`. Returns the first success of any attempt with its endpoint, or the error of
     /// this attempt, or `None` after `limit`.
-    pub async fn add(
+    pub(crate) async fn add(
         &mut self,
         at: usize,
         attempt: F,

@@ -15,7 +15,7 @@ pub(super) struct Rotation {
 }
 
 impl Rotation {
-    pub fn new(endpoints: usize, rng: &dyn Rng) -> Self {
+    pub(crate) fn new(endpoints: usize, rng: &dyn Rng) -> Self {
         let below = |bound: usize| (rng.next_u64() % bound as u64) as usize;
         // Sattolo's algorithm.
         let mut successors: Vec<usize> = (0..endpoints).collect();
@@ -25,12 +25,12 @@ impl Rotation {
         Self { current: AtomicUsize::new(below(endpoints)), successors }
     }
 
-    pub fn current(&self) -> usize {
+    pub(crate) fn current(&self) -> usize {
         self.current.load(Ordering::Relaxed)
     }
 
     /// Fails over to the successor of `at`, unless another call has already done so.
-    pub fn fail_over(&self, at: usize) {
+    pub(crate) fn fail_over(&self, at: usize) {
         self.switch(at, self.successors[at]);
     }
 
@@ -56,22 +56,22 @@ struct Detour {
 }
 
 impl<'a> Route<'a> {
-    pub fn new(rotation: &'a Rotation) -> Self {
+    pub(crate) fn new(rotation: &'a Rotation) -> Self {
         Self { rotation, detour: None, bypass: None }
     }
 
     /// Returns the endpoint of the next attempt.
-    pub fn endpoint(&self) -> usize {
+    pub(crate) fn endpoint(&self) -> usize {
         self.bypass.or(self.detour.map(|detour| detour.to)).unwrap_or_else(|| self.rotation.current())
     }
 
     /// Moves only this call to the successor of `at`.
-    pub fn bypass(&mut self, at: usize) {
+    pub(crate) fn bypass(&mut self, at: usize) {
         self.bypass = Some(self.rotation.successors[at]);
     }
 
     /// Moves on after an attempt at `at` has failed or timed out.
-    pub fn advance(&mut self, at: usize, has_attempt_in_flight: bool) {
+    pub(crate) fn advance(&mut self, at: usize, has_attempt_in_flight: bool) {
         if self.bypass.is_some() {
             return self.bypass(at);
         }
@@ -84,14 +84,14 @@ impl<'a> Route<'a> {
     }
 
     /// Moves the client to the endpoint that has responded first.
-    pub fn succeed(&self, at: usize) {
+    pub(crate) fn succeed(&self, at: usize) {
         if let Some(detour) = self.detour {
             self.rotation.switch(detour.from, at);
         }
     }
 
     /// Moves the client away from an endpoint that has not responded during the whole call.
-    pub fn give_up(&self) {
+    pub(crate) fn give_up(&self) {
         if let Some(detour) = self.detour {
             self.rotation.fail_over(detour.from);
         }

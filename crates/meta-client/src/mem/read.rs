@@ -13,7 +13,7 @@ use meta_types::{
 use super::state::State;
 
 impl State {
-    pub fn check_readable(&self, revision: Revision) -> Result<(), Rejection> {
+    pub(crate) fn check_readable(&self, revision: Revision) -> Result<(), Rejection> {
         if revision > self.revision {
             return Err(Rejection::FutureRevision);
         }
@@ -24,7 +24,7 @@ impl State {
     }
 
     /// Evaluates a range request whose revision has passed `check_readable`.
-    pub fn range(&self, request: &RangeRequest) -> RangeReply {
+    pub(crate) fn range(&self, request: &RangeRequest) -> RangeReply {
         let mut found = if request.revision > 0 && request.revision < self.revision {
             self.at(request.revision).into_values().collect()
         } else {
@@ -66,7 +66,7 @@ impl State {
         keys
     }
 
-    pub fn holds(&self, compare: &Compare) -> bool {
+    pub(crate) fn holds(&self, compare: &Compare) -> bool {
         let mut found = self.current(&compare.range).peekable();
         if found.peek().is_none() {
             return !matches!(compare.target, CompareTarget::Value(_))

@@ -56,7 +56,7 @@ impl Default for State {
 
 impl State {
     /// Commits the events of a write as the next revision. A write without events takes no revision.
-    pub fn commit(&mut self, events: Vec<Event>) {
+    pub(crate) fn commit(&mut self, events: Vec<Event>) {
         if events.is_empty() {
             return;
         }
@@ -69,7 +69,7 @@ impl State {
     }
 
     /// Starts a watch, and immediately queues the past events from its start revision.
-    pub fn watch(&mut self, request: WatchRequest) -> Result<Delivery, Rejection> {
+    pub(crate) fn watch(&mut self, request: WatchRequest) -> Result<Delivery, Rejection> {
         let from = if request.start_revision > 0 { request.start_revision } else { self.revision + 1 };
         if from < self.compact_revision {
             return Err(Rejection::Compacted { compact_revision: self.compact_revision });
@@ -85,13 +85,13 @@ impl State {
     }
 
     /// Queues a progress notification after the events that it covers.
-    pub fn notify_progress(&self, delivery: &Delivery) {
+    pub(crate) fn notify_progress(&self, delivery: &Delivery) {
         if let Some(sender) = delivery.sender.upgrade() {
             let _ = sender.send(WatchBatch { revision: self.revision, events: Vec::new() });
         }
     }
 
-    pub fn compact(&mut self, revision: Revision) -> Result<(), Rejection> {
+    pub(crate) fn compact(&mut self, revision: Revision) -> Result<(), Rejection> {
         if revision <= self.compact_revision {
             return Err(Rejection::Compacted { compact_revision: self.compact_revision });
         }
@@ -102,7 +102,7 @@ impl State {
         Ok(())
     }
 
-    pub fn grant(&mut self, id: LeaseId, ttl: Duration) -> Result<LeaseGranted, Rejection> {
+    pub(crate) fn grant(&mut self, id: LeaseId, ttl: Duration) -> Result<LeaseGranted, Rejection> {
         if ttl.as_secs() > MAX_LEASE_TTL_S as u64 {
             return Err(Rejection::LeaseTtlTooLarge);
         }
@@ -124,7 +124,7 @@ impl State {
         self.last_lease
     }
 
-    pub fn keep_alive(&mut self, id: LeaseId) -> Option<Duration> {
+    pub(crate) fn keep_alive(&mut self, id: LeaseId) -> Option<Duration> {
         let now = self.now;
         self.leases.get_mut(&id).map(|lease| {
             lease.ends = now + lease.ttl;
@@ -132,7 +132,7 @@ impl State {
         })
     }
 
-    pub fn revoke(&mut self, id: LeaseId) -> Result<(), Rejection> {
+    pub(crate) fn revoke(&mut self, id: LeaseId) -> Result<(), Rejection> {
         self.leases.remove(&id).ok_or(Rejection::LeaseNotFound)?;
         let keys: Vec<Bytes> =
             self.keys.values().filter(|kv| kv.lease == id).map(|kv| kv.key.clone()).collect();
@@ -142,11 +142,11 @@ impl State {
         Ok(())
     }
 
-    pub fn time_to_live(&self, id: LeaseId) -> Option<Duration> {
+    pub(crate) fn time_to_live(&self, id: LeaseId) -> Option<Duration> {
         self.leases.get(&id).map(|lease| lease.ends.saturating_sub(self.now))
     }
 
-    pub fn advance(&mut self, by: Duration) {
+    pub(crate) fn advance(&mut self, by: Duration) {
         self.now += by;
         let due: Vec<LeaseId> =
             self.leases.iter().filter(|(_, lease)| lease.ends <= self.now).map(|(id, _)| *id).collect();

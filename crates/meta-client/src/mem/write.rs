@@ -13,7 +13,7 @@ use meta_types::{
 use super::state::State;
 
 impl State {
-    pub fn txn(&mut self, txn: &Txn) -> Result<TxnReply, Rejection> {
+    pub(crate) fn txn(&mut self, txn: &Txn) -> Result<TxnReply, Rejection> {
         check_txn(txn)?;
         let mut decided = VecDeque::new();
         self.decide(txn, &mut decided)?;
@@ -108,7 +108,7 @@ impl State {
     }
 
     /// Removes a key and returns the delete event.
-    pub fn remove(&mut self, key: &Bytes, at: Revision) -> Option<Event> {
+    pub(crate) fn remove(&mut self, key: &Bytes, at: Revision) -> Option<Event> {
         let prev = self.keys.remove(key)?;
         let kv = Arc::new(KeyValue { key: key.clone(), mod_revision: at, ..KeyValue::default() });
         Some(Event { kind: EventKind::Delete, kv, prev: Some(prev) })

@@ -264,7 +264,7 @@ async fn leases(case: Case) {
 }
 
 /// Collects the next `count` events.
-pub async fn next_events(watcher: &mut Watcher, count: usize) -> Vec<Event> {
+pub(crate) async fn next_events(watcher: &mut Watcher, count: usize) -> Vec<Event> {
     let mut found: Vec<Event> = Vec::new();
     while found.len() < count {
         let batch = tokio::time::timeout(LIMIT, watcher.batches.next()).await.expect("events in time");

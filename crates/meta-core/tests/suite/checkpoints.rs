@@ -27,7 +27,7 @@ fn delete(key: &'static str) -> Command {
 }
 
 /// Returns the state of the golden checkpoints: keys, history, a compaction, leases and two starts of a member.
-pub fn sample() -> TestStore {
+pub(crate) fn sample() -> TestStore {
     let mut store = TestStore::new();
     store.apply_empty_entry();
     store.set_lease_time_ms(1_500);
@@ -73,11 +73,11 @@ fn golden_file() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("testdata/checkpoint-v1.hex")
 }
 
-pub fn hex(bytes: &[u8]) -> String {
+pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-pub fn unhex(text: &str) -> Vec<u8> {
+pub(crate) fn unhex(text: &str) -> Vec<u8> {
     (0..text.len()).step_by(2).map(|i| u8::from_str_radix(&text[i..i + 2], 16).unwrap()).collect()
 }
 

@@ -12,7 +12,7 @@ use crate::checkpoints::{hex, sample, unhex};
 use crate::rig::TestStore;
 
 /// The first key byte of a checkpoint record that holds a version of a key.
-pub const VERSION_TAG: u8 = 0x13;
+pub(crate) const VERSION_TAG: u8 = 0x13;
 
 /// The stored values of one checkpoint. `cached` returns only the values of every third revision, so that the tests cover
 /// both a hit in the value cache and a load from disk.
@@ -36,7 +36,7 @@ impl ValueSource for StoredValues {
 
 /// A saved incremental checkpoint. Every non-empty value is stored in `values`, separately from its key version.
 #[derive(Default)]
-pub struct SavedCheckpoint {
+pub(crate) struct SavedCheckpoint {
     records: Vec<Record>,
     versions: BTreeMap<VersionId, Vec<u8>>,
     values: StoredValues,
@@ -44,7 +44,7 @@ pub struct SavedCheckpoint {
 
 impl SavedCheckpoint {
     /// Completes the checkpoint that `core` began earlier, and evicts the saved values from `core`'s memory.
-    pub fn save(&mut self, core: &mut Core, (mut frozen, changes): (Frozen, KeyChanges)) {
+    pub(crate) fn save(&mut self, core: &mut Core, (mut frozen, changes): (Frozen, KeyChanges)) {
         let delta = changes.delta().unwrap();
         if delta.is_complete {
             // This delta lists every version, so only the values that it still refers to are kept.
@@ -73,7 +73,7 @@ impl SavedCheckpoint {
     }
 
     /// Loads the state from this checkpoint. Returns `None` if nothing has been saved yet.
-    pub fn load(&self) -> Option<Core> {
+    pub(crate) fn load(&self) -> Option<Core> {
         if self.records.is_empty() {
             return None;
         }
@@ -82,7 +82,7 @@ impl SavedCheckpoint {
         Some(Core::import_incremental(&self.records, versions, Some(Arc::new(self.values.clone()))).unwrap())
     }
 
-    pub fn versions(&self) -> usize {
+    pub(crate) fn versions(&self) -> usize {
         self.versions.len()
     }
 }
@@ -155,7 +155,7 @@ fn an_unreadable_value_is_an_error_and_never_empty() {
 
 /// Writes `keys` in one revision, and restores the state as from a backup. Earlier releases gave every restored version
 /// the position 0 within its revision, so ids collided. This zeroes that position: the last four bytes of the record.
-pub fn restored_by_an_earlier_release(keys: &[&'static str]) -> Core {
+pub(crate) fn restored_by_an_earlier_release(keys: &[&'static str]) -> Core {
     let mut store = TestStore::new();
     let success = keys.iter().map(|key| Op::put(*key, *key)).collect();
     store.run(Command::Txn(Txn { success, ..Txn::default() })).unwrap();

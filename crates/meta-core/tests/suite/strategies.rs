@@ -14,14 +14,14 @@ use crate::rig::NO_LEASE;
 const KEYS: [&[u8]; 12] =
     [b"\0", b"a", b"a\0", b"a\0\x01", b"a\x01", b"aa", b"ab", b"b", b"b\xff", b"c", b"d/1", b"d/2"];
 
-pub fn key() -> impl Strategy<Value = Bytes> {
+pub(crate) fn key() -> impl Strategy<Value = Bytes> {
     prop_oneof![
         40 => (0..KEYS.len()).prop_map(|index| Bytes::from_static(KEYS[index])),
         1 => Just(Bytes::new()), // The empty key is invalid.
     ]
 }
 
-pub fn range() -> impl Strategy<Value = KeyRange> {
+pub(crate) fn range() -> impl Strategy<Value = KeyRange> {
     prop_oneof![
         3 => key().prop_map(KeyRange::one),
         2 => key().prop_map(KeyRange::prefix),
@@ -34,7 +34,7 @@ fn value() -> impl Strategy<Value = Bytes> {
     proptest::collection::vec(0..3u8, 0..3).prop_map(Bytes::from)
 }
 
-pub fn lease() -> impl Strategy<Value = LeaseId> {
+pub(crate) fn lease() -> impl Strategy<Value = LeaseId> {
     prop_oneof![Just(-7), Just(1), Just(2), Just(3), Just(9)]
 }
 
@@ -60,11 +60,11 @@ fn delete() -> impl Strategy<Value = DeleteRangeRequest> {
 }
 
 /// The generated offset of a request that names no revision.
-pub const NO_REVISION: i64 = i64::MAX;
+pub(crate) const NO_REVISION: i64 = i64::MAX;
 
 /// The current revision is unknown here, so `revision` is an offset, which `against_model` converts to a real revision:
 /// 0 is the next revision, 1 the current one, and 2 the one before.
-pub fn range_request() -> impl Strategy<Value = RangeRequest> {
+pub(crate) fn range_request() -> impl Strategy<Value = RangeRequest> {
     let revision_filter = || prop_oneof![4 => Just(0i64), 1 => 1..40i64];
     let order = prop_oneof![Just(SortOrder::None), Just(SortOrder::Ascend), Just(SortOrder::Descend)];
     let target = prop_oneof![
@@ -129,12 +129,12 @@ fn txn_of(op: impl Strategy<Value = Op> + Clone) -> impl Strategy<Value = Txn> {
         .prop_map(|(compare, success, failure)| Txn { compare, success, failure })
 }
 
-pub fn reading_txn() -> impl Strategy<Value = Txn> {
+pub(crate) fn reading_txn() -> impl Strategy<Value = Txn> {
     txn_of(read().boxed())
 }
 
 /// A transaction with nested ones.
-pub fn txn() -> impl Strategy<Value = Txn> {
+pub(crate) fn txn() -> impl Strategy<Value = Txn> {
     let (max_depth, total_ops, ops_per_branch) = (2, 8, 4);
     let op = leaf_op().boxed().prop_recursive(
         max_depth,
@@ -150,7 +150,7 @@ fn alarm() -> impl Strategy<Value = Alarm> {
     (1..3u64, kind).prop_map(|(member, kind)| Alarm { member, kind })
 }
 
-pub fn command() -> impl Strategy<Value = Command> {
+pub(crate) fn command() -> impl Strategy<Value = Command> {
     let identity = || Identity { user: "u".into(), since: 2 }; // `since` is the auth revision of the password.
     let as_user = move |command| Command::AsUser { who: identity(), command: Box::new(command) };
     prop_oneof![9 => anonymous_command(), 1 => anonymous_command().prop_map(as_user)]

@@ -40,7 +40,7 @@ use crate::types::{SnapshotMeta, StoredMembership, TypeConfig, log_id};
 pub(crate) const KEEP: usize = 2;
 
 /// A handle to a generation, which openraft treats as opaque snapshot data.
-pub struct CheckpointData {
+pub(crate) struct CheckpointData {
     pub(crate) storage: Storage,
     /// `None` for the empty state.
     pub(crate) generation: Option<Generation>,

@@ -14,7 +14,7 @@ use self::member::Member;
 
 /// openraft's asynchronous runtime. One alias, so that a simulator replaces it in one place.
 #[allow(deprecated)] // The other path would be a second dependency on the same type.
-pub type Runtime = openraft::impls::TokioRuntime;
+pub(crate) type Runtime = openraft::impls::TokioRuntime;
 
 openraft::declare_raft_types!(
     /// The type parameters with which this crate instantiates openraft.

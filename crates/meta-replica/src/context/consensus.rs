@@ -12,7 +12,7 @@ use meta_raft::{
 use meta_types::{Command, Outcome};
 
 /// Replicated writes, linearizable reads and membership changes, as the request handlers use them.
-pub trait Consensus: Send + Sync + 'static {
+pub(crate) trait Consensus: Send + Sync + 'static {
     /// Proposes a command, and returns its outcome once this replica has applied it. Starts when first polled.
     /// A command without a flow is the replica's own, and goes first.
     fn propose<'a>(

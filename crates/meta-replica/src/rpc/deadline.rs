@@ -16,11 +16,11 @@ static TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 static HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 
 /// The upper limit on a call's deadline. It matches etcd's default: 5 s plus two election timeouts.
-pub const SERVER_TIMEOUT: Duration = Duration::from_secs(7);
+pub(crate) const SERVER_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// The time limit of a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Deadline {
+pub(crate) struct Deadline {
     /// The time that remains when the call arrives.
     pub timeout: Duration,
     /// True if the client set the limit, false if it is the server's.
@@ -29,10 +29,10 @@ pub struct Deadline {
 
 impl Deadline {
     /// The deadline of a call whose client sets none.
-    pub const SERVER: Self = Self { timeout: SERVER_TIMEOUT, is_from_client: false };
+    pub(crate) const SERVER: Self = Self { timeout: SERVER_TIMEOUT, is_from_client: false };
 
     /// Uses `grpc-timeout` if it is shorter than the server's timeout. Ignores a malformed value.
-    pub fn of(metadata: &MetadataMap) -> Self {
+    pub(crate) fn of(metadata: &MetadataMap) -> Self {
         match client_timeout(metadata) {
             Some(timeout) if timeout < SERVER_TIMEOUT => Self { timeout, is_from_client: true },
             _ => Self::SERVER,
@@ -40,7 +40,7 @@ impl Deadline {
     }
 
     /// Returns the status of a proposal that was not sent or whose outcome is unknown.
-    pub fn propose_error(&self, error: &ProposeError) -> Status {
+    pub(crate) fn propose_error(&self, error: &ProposeError) -> Status {
         match error {
             ProposeError::Unknown => outcome_unknown(),
             ProposeError::NotSent(NotSent::NoLeader) => Status::unavailable(NO_LEADER),
@@ -51,7 +51,7 @@ impl Deadline {
     }
 
     /// Returns the status of a linearizable read whose read index failed.
-    pub fn read_error(&self, error: ReadError) -> Status {
+    pub(crate) fn read_error(&self, error: ReadError) -> Status {
         match error {
             ReadError::Timeout => self.expired(),
             ReadError::Stopped => Status::unavailable(SERVER_STOPPED),
@@ -59,7 +59,7 @@ impl Deadline {
     }
 
     /// Returns the status of a request that timed out without having any effect.
-    pub fn expired(&self) -> Status {
+    pub(crate) fn expired(&self) -> Status {
         if self.is_from_client {
             Status::deadline_exceeded(DEADLINE_EXCEEDED)
         } else {
@@ -70,22 +70,22 @@ impl Deadline {
 
 /// Returns the status of a write whose outcome is unknown. It is never `DEADLINE_EXCEEDED` or `CANCELLED`: while a call
 /// has time left, etcd's Go client treats both as its own errors and retries, which could apply the write twice.
-pub fn outcome_unknown() -> Status {
+pub(crate) fn outcome_unknown() -> Status {
     Status::unavailable(REQUEST_TIMED_OUT)
 }
 
 /// Returns the client's `grpc-timeout`, without the server's upper limit.
-pub fn client_timeout(metadata: &MetadataMap) -> Option<Duration> {
+pub(crate) fn client_timeout(metadata: &MetadataMap) -> Option<Duration> {
     metadata.as_ref().get(&TIMEOUT).and_then(|value| parse_timeout(value.to_str().ok()?))
 }
 
 /// True if the client sent `hasleader: true`, which asks for an immediate error while there is no leader.
-pub fn requires_leader(metadata: &MetadataMap) -> bool {
+pub(crate) fn requires_leader(metadata: &MetadataMap) -> bool {
     metadata.as_ref().get(&HAS_LEADER).is_some_and(|value| value == "true")
 }
 
 /// Parses a `grpc-timeout` value: at most eight digits and a unit.
-pub fn parse_timeout(text: &str) -> Option<Duration> {
+pub(crate) fn parse_timeout(text: &str) -> Option<Duration> {
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     if digits.is_empty() || digits.len() > 8 {
         return None;

@@ -149,7 +149,7 @@ pub(super) fn size_in_memory(event: &Event) -> usize {
 
 /// The sending end of a stream's queue. Clones share the queue.
 #[derive(Debug, Clone)]
-pub struct Outbox {
+pub(crate) struct Outbox {
     entries: mpsc::Sender<Out>,
     shared: Arc<Shared>,
 }
@@ -210,7 +210,7 @@ fn weight(out: &Out) -> usize {
 
 impl Outbox {
     /// Creates a queue, and the stream of responses that drains it.
-    pub fn new(headers: Headers) -> (Self, Responses) {
+    pub(crate) fn new(headers: Headers) -> (Self, Responses) {
         let (entries, rest) = mpsc::channel(QUEUE_ENTRIES);
         let shared = Arc::new(Shared::default());
         let responses = Responses::new(rest, shared.clone(), headers);

@@ -4,7 +4,7 @@ use meta_types::KeyRange;
 use tonic::Status;
 
 /// The permissions of one stream's caller. Its methods lock the state, so the hub's lock must not be held.
-pub trait WatchRights: Send + Sync {
+pub(crate) trait WatchRights: Send + Sync {
     /// Authorizes a new watch, and audits a denial.
     fn admit(&self, range: &KeyRange) -> Result<(), Status>;
     /// True if an open watch may continue. The caller's token may have expired since the admission.

@@ -62,7 +62,7 @@ impl Headers {
 
 /// The parts of a replica that a watch stream uses.
 #[derive(Clone)]
-pub struct StreamEnv {
+pub(crate) struct StreamEnv {
     /// The hub with which the stream registers its watches.
     pub hub: Arc<Hub>,
     /// The source of the events that a lagging watch missed.

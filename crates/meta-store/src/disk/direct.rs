@@ -29,7 +29,7 @@ pub(super) struct DirectAppender {
 
 impl DirectAppender {
     /// Reopens `file` for direct I/O. Returns `None` if the system does not support that.
-    pub fn of(file: &File) -> Option<Self> {
+    pub(crate) fn of(file: &File) -> Option<Self> {
         let flags = OFlags::DIRECT.bits() as i32;
         let fd_path = format!("/proc/self/fd/{}", file.as_raw_fd());
         let file = OpenOptions::new().read(true).write(true).custom_flags(flags).open(fd_path).ok()?;

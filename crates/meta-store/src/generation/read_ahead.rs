@@ -27,7 +27,7 @@ pub(super) struct ReadAhead {
 
 impl ReadAhead {
     /// Starts reading the records of the generation at `path`.
-    pub fn of(
+    pub(crate) fn of(
         path: PathBuf,
         mut records: impl Iterator<Item = Result<Record, GenerationError>> + Send + 'static,
     ) -> io::Result<Self> {

@@ -25,7 +25,7 @@ pub(crate) struct Totals {
 }
 
 impl Totals {
-    pub fn of(meta: &MetaV1) -> Self {
+    pub(crate) fn of(meta: &MetaV1) -> Self {
         Self { records: meta.records, bytes: meta.bytes, checksum: meta.checksum, blocks: meta.blocks }
     }
 }
@@ -40,7 +40,7 @@ pub(crate) struct RecordEncoder {
 
 impl RecordEncoder {
     /// Adds a record, and passes each completed block to `sink` with its number.
-    pub fn push(
+    pub(crate) fn push(
         &mut self,
         (key, value): Record,
         sink: &mut dyn FnMut(u64, Vec<u8>) -> Result<(), GenerationError>,
@@ -65,7 +65,7 @@ impl RecordEncoder {
     }
 
     /// Emits the last block and returns the totals.
-    pub fn finish(
+    pub(crate) fn finish(
         mut self,
         sink: &mut dyn FnMut(u64, Vec<u8>) -> Result<(), GenerationError>,
     ) -> Result<Totals, GenerationError> {
@@ -78,7 +78,7 @@ impl RecordEncoder {
 
 impl Totals {
     /// Returns the payload size of block `number`. Only the last block can be shorter than [`BLOCK_BYTES`].
-    pub fn payload_of(&self, number: u64) -> usize {
+    pub(crate) fn payload_of(&self, number: u64) -> usize {
         let all = self.bytes + self.records * RECORD_PREFIX_BYTES as u64;
         all.saturating_sub(number * BLOCK_BYTES as u64).min(BLOCK_BYTES as u64) as usize
     }
@@ -122,7 +122,7 @@ pub(crate) struct RecordDecoder<S> {
 }
 
 impl<S: BlockSource> RecordDecoder<S> {
-    pub fn new(source: S, path: PathBuf, expected: Totals) -> Self {
+    pub(crate) fn new(source: S, path: PathBuf, expected: Totals) -> Self {
         let (pending, seen) = (Vec::new(), Totals::default());
         Self { source, path, expected, seen, pending, read: 0, last_key: None, finished: false }
     }

@@ -58,7 +58,7 @@ pub(crate) struct LogState {
 
 impl LogState {
     /// Updates the state with one record.
-    pub fn apply(&mut self, record: &Record) {
+    pub(crate) fn apply(&mut self, record: &Record) {
         match record {
             Record::Entry { position, .. } => self.last_index = Some(position.index),
             Record::Vote(vote) => self.vote = Some(*vote),
@@ -99,24 +99,24 @@ pub(crate) enum Record {
 pub(crate) struct Writer<'a>(pub &'a mut Vec<u8>);
 
 impl Writer<'_> {
-    pub fn u8(&mut self, value: u8) {
+    pub(crate) fn u8(&mut self, value: u8) {
         self.0.push(value);
     }
-    pub fn u32(&mut self, value: u32) {
+    pub(crate) fn u32(&mut self, value: u32) {
         self.0.extend_from_slice(&value.to_le_bytes());
     }
-    pub fn u64(&mut self, value: u64) {
+    pub(crate) fn u64(&mut self, value: u64) {
         self.0.extend_from_slice(&value.to_le_bytes());
     }
     fn optional_index(&mut self, value: Option<u64>) {
         self.u8(value.is_some().into());
         self.u64(value.unwrap_or(0));
     }
-    pub fn optional_position(&mut self, position: Option<Position>) {
+    pub(crate) fn optional_position(&mut self, position: Option<Position>) {
         self.optional_index(position.map(|position| position.index));
         self.u64(position.map_or(0, |position| position.term));
     }
-    pub fn optional_vote(&mut self, vote: Option<Vote>) {
+    pub(crate) fn optional_vote(&mut self, vote: Option<Vote>) {
         self.optional_index(vote.map(|vote| vote.term));
         self.u64(vote.map_or(0, |vote| vote.node_id));
         self.u8(vote.is_some_and(|vote| vote.committed).into());
@@ -131,7 +131,7 @@ impl Reader<'_> {
         self.0 = rest;
         Some(*first)
     }
-    pub fn flag(&mut self) -> Option<bool> {
+    pub(crate) fn flag(&mut self) -> Option<bool> {
         match self.u8()? {
             0 => Some(false),
             1 => Some(true),
@@ -143,7 +143,7 @@ impl Reader<'_> {
         self.0 = rest;
         Some(u32::from_le_bytes(*first))
     }
-    pub fn u64(&mut self) -> Option<u64> {
+    pub(crate) fn u64(&mut self) -> Option<u64> {
         let (first, rest) = self.0.split_first_chunk::<8>()?;
         self.0 = rest;
         Some(u64::from_le_bytes(*first))
@@ -156,7 +156,7 @@ impl Reader<'_> {
         let index = self.u64()?;
         Some(present.then_some(index))
     }
-    pub fn optional_position(&mut self) -> Option<Option<Position>> {
+    pub(crate) fn optional_position(&mut self) -> Option<Option<Position>> {
         let present = self.flag()?;
         let position = self.position()?;
         Some(present.then_some(position))
@@ -164,7 +164,7 @@ impl Reader<'_> {
     fn vote(&mut self) -> Option<Vote> {
         Some(Vote { term: self.u64()?, node_id: self.u64()?, committed: self.flag()? })
     }
-    pub fn optional_vote(&mut self) -> Option<Option<Vote>> {
+    pub(crate) fn optional_vote(&mut self) -> Option<Option<Vote>> {
         let present = self.flag()?;
         let vote = self.vote()?;
         Some(present.then_some(vote))
@@ -185,7 +185,7 @@ fn header_crc(bytes: &[u8]) -> u32 {
 }
 
 impl SegmentHeader {
-    pub fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(SEGMENT_HEADER_BYTES);
         out.extend_from_slice(&SEGMENT_MAGIC);
         let version = if self.stale.sectors == 0 { SEGMENT_VERSION } else { REUSED_VERSION };
@@ -208,7 +208,7 @@ impl SegmentHeader {
     }
 
     /// Decodes the header at the start of `bytes`. The error describes the corruption.
-    pub fn decode(bytes: &[u8]) -> Result<Self, String> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, String> {
         if bytes.len() < SEGMENT_HEADER_BYTES {
             return Err(format!(
                 "the file has {} bytes, less than the {SEGMENT_HEADER_BYTES}-byte header",
@@ -232,12 +232,12 @@ impl SegmentHeader {
     }
 
     /// True if `bytes` start with a header of any version whose checksum matches.
-    pub fn is_intact(bytes: &[u8]) -> bool {
+    pub(crate) fn is_intact(bytes: &[u8]) -> bool {
         bytes.len() >= SEGMENT_HEADER_BYTES && u32_at(bytes, HEADER_CRC_OFFSET) == header_crc(bytes)
     }
 
     /// Returns the salt of a header that fails its checksum.
-    pub fn unverified_salt(bytes: &[u8]) -> Option<u64> {
+    pub(crate) fn unverified_salt(bytes: &[u8]) -> Option<u64> {
         Reader(bytes.get(SALT_OFFSET..)?).u64()
     }
 
@@ -287,7 +287,7 @@ impl Record {
     }
 
     /// Decodes a body; an entry's payload is left out (it is the rest after [`ENTRY_PREFIX_BYTES`]).
-    pub fn decode_body(body: &[u8]) -> Option<Self> {
+    pub(crate) fn decode_body(body: &[u8]) -> Option<Self> {
         let mut reader = Reader(body);
         let record = match reader.u8()? {
             KIND_ENTRY => return Some(Record::Entry { position: reader.position()?, payload: Bytes::new() }),
@@ -301,7 +301,7 @@ impl Record {
     }
 
     /// Returns the record's size in a segment, including its header and padding.
-    pub fn encoded_len(&self) -> usize {
+    pub(crate) fn encoded_len(&self) -> usize {
         let body = match self {
             Record::Entry { payload, .. } => ENTRY_PREFIX_BYTES + payload.len(),
             Record::Vote(_) | Record::Committed(_) => 18,
@@ -317,7 +317,7 @@ impl Record {
 pub(crate) struct SaltCrc(u32);
 
 impl SaltCrc {
-    pub fn new(salt: u64) -> Self {
+    pub(crate) fn new(salt: u64) -> Self {
         Self(crc32c::crc32c(&salt.to_le_bytes()))
     }
 
@@ -356,7 +356,7 @@ pub(crate) struct RecordHeader {
 
 impl RecordHeader {
     /// Decodes the header at the start of `bytes`, which are at `offset` in their segment.
-    pub fn decode(bytes: &[u8], salt_crc: SaltCrc, offset: usize) -> Option<Self> {
+    pub(crate) fn decode(bytes: &[u8], salt_crc: SaltCrc, offset: usize) -> Option<Self> {
         if bytes.len() < RECORD_HEADER_BYTES || u32_at(bytes, 0) != RECORD_MAGIC {
             return None;
         }
@@ -368,12 +368,12 @@ impl RecordHeader {
     }
 
     /// Returns the record's size, including its header and padding.
-    pub fn record_len(&self) -> usize {
+    pub(crate) fn record_len(&self) -> usize {
         (RECORD_HEADER_BYTES + self.body_len).next_multiple_of(ALIGN)
     }
 
     /// Returns the body if it is complete and its checksum matches. `bytes` must start at the record's header.
-    pub fn body<'a>(&self, bytes: &'a [u8]) -> Option<&'a [u8]> {
+    pub(crate) fn body<'a>(&self, bytes: &'a [u8]) -> Option<&'a [u8]> {
         let padded = bytes.get(RECORD_HEADER_BYTES..self.record_len())?;
         (crc32c::crc32c(padded) == self.body_crc).then(|| &padded[..self.body_len])
     }

@@ -49,7 +49,7 @@ pub(crate) struct Index {
 }
 
 impl Index {
-    pub fn new(state: LogState, cache_limit: usize) -> Self {
+    pub(crate) fn new(state: LogState, cache_limit: usize) -> Self {
         let first_index = state.last_index.map_or(0, |last| last + 1);
         Self {
             state,
@@ -66,36 +66,36 @@ impl Index {
         }
     }
 
-    pub fn add_segment(&mut self, segment: Arc<Segment>) {
+    pub(crate) fn add_segment(&mut self, segment: Arc<Segment>) {
         self.segments.insert(segment.sequence(), segment);
     }
 
-    pub fn check_running(&self) -> Result<(), WalError> {
+    pub(crate) fn check_running(&self) -> Result<(), WalError> {
         self.stopped.as_ref().map_or(Ok(()), |cause| Err(WalError::Stopped(Arc::clone(cause))))
     }
 
-    pub fn stop(&mut self, error: &WalError) {
+    pub(crate) fn stop(&mut self, error: &WalError) {
         self.stopped = Some(error.to_string().into());
     }
 
-    pub fn queued_bytes(&self) -> usize {
+    pub(crate) fn queued_bytes(&self) -> usize {
         self.queued_bytes
     }
 
-    pub fn queue(&mut self, record: Record) {
+    pub(crate) fn queue(&mut self, record: Record) {
         let len = record.encoded_len();
         self.apply(&record, len, None);
         self.queued_bytes += len;
         self.queued.push(record);
     }
 
-    pub fn take_queued(&mut self) -> Vec<Record> {
+    pub(crate) fn take_queued(&mut self) -> Vec<Record> {
         self.queued_bytes = 0;
         std::mem::take(&mut self.queued)
     }
 
     /// Applies `record` to the index. A record that was read from disk has a location, and its payload is not cached.
-    pub fn apply(&mut self, record: &Record, len: usize, location: Option<RecordLocation>) {
+    pub(crate) fn apply(&mut self, record: &Record, len: usize, location: Option<RecordLocation>) {
         match record {
             Record::Entry { position, payload } => {
                 if self.slots.is_empty() {
@@ -156,7 +156,7 @@ impl Index {
 
     /// Records the locations of a synced batch. An entry that was truncated or purged during the sync has no slot, or
     /// its slot belongs to a replacement that is queued or later in the batch.
-    pub fn written(&mut self, batch: &[Record], written: Written) {
+    pub(crate) fn written(&mut self, batch: &[Record], written: Written) {
         if let Some(segment) = written.new_segment {
             self.add_segment(segment);
         }
@@ -188,15 +188,15 @@ impl Index {
         self.first_index + self.slots.len() as u64
     }
 
-    pub fn first_index(&self) -> Option<u64> {
+    pub(crate) fn first_index(&self) -> Option<u64> {
         (!self.slots.is_empty()).then_some(self.first_index)
     }
 
-    pub fn last_index(&self) -> Option<u64> {
+    pub(crate) fn last_index(&self) -> Option<u64> {
         self.state.last_index
     }
 
-    pub fn last(&self) -> Option<Position> {
+    pub(crate) fn last(&self) -> Option<Position> {
         match self.slots.back() {
             Some(slot) => Some(Position { index: self.next_index() - 1, term: slot.term }),
             None => self.state.purged,
@@ -204,7 +204,7 @@ impl Index {
     }
 
     /// Returns the last entry that is durable together with all earlier ones.
-    pub fn durable(&self) -> Option<Position> {
+    pub(crate) fn durable(&self) -> Option<Position> {
         // Entries are written in order, so the unsynced ones are at the end.
         let unsynced = self.slots.iter().rev().take_while(|slot| slot.location.is_none()).count();
         match self.slots.len() - unsynced {
@@ -217,14 +217,14 @@ impl Index {
         self.slots.get(usize::try_from(index.checked_sub(self.first_index)?).ok()?)
     }
 
-    pub fn position(&self, index: u64) -> Option<Position> {
+    pub(crate) fn position(&self, index: u64) -> Option<Position> {
         match self.slot(index) {
             Some(slot) => Some(Position { index, term: slot.term }),
             None => self.state.purged.filter(|purged| purged.index == index),
         }
     }
 
-    pub fn bytes_after(&self, index: u64) -> u64 {
+    pub(crate) fn bytes_after(&self, index: u64) -> u64 {
         let before = match self.slot(index) {
             Some(slot) => slot.end_bytes,
             None if index >= self.next_index() => return 0,
@@ -234,7 +234,7 @@ impl Index {
         end - before
     }
 
-    pub fn find(&self, range: Range<u64>, max_bytes: usize) -> Result<Vec<Found>, WalError> {
+    pub(crate) fn find(&self, range: Range<u64>, max_bytes: usize) -> Result<Vec<Found>, WalError> {
         let mut found = Vec::new();
         let mut bytes = 0usize;
         if range.is_empty() {

@@ -62,7 +62,7 @@ pub(super) struct Replay {
 }
 
 impl Replay {
-    pub fn read(
+    pub(crate) fn read(
         disk: &dyn Disk,
         dir: &Path,
         sequences: &[u64],
@@ -81,23 +81,23 @@ impl Replay {
     }
 
     /// Returns where the valid records end; in segment 0 if there is none.
-    pub fn end(&self) -> End {
+    pub(crate) fn end(&self) -> End {
         let end = |last: &Segment| End { segment: last.sequence(), offset: self.end as u64, len: last.len };
         self.segments.last().map(|last| end(&last.segment)).unwrap_or_default()
     }
 
     /// Returns the last entry, or the purged position when there is none.
-    pub fn last(&self) -> Option<Position> {
+    pub(crate) fn last(&self) -> Option<Position> {
         self.index.as_ref()?.last()
     }
 
     /// True if invalid bytes follow the last record.
-    pub fn is_torn(&self) -> bool {
+    pub(crate) fn is_torn(&self) -> bool {
         self.torn.is_some()
     }
 
     /// True if those bytes may be a corrupt record.
-    pub fn is_garbled(&self) -> bool {
+    pub(crate) fn is_garbled(&self) -> bool {
         self.is_garbled
     }
 
@@ -171,7 +171,7 @@ impl Replay {
     }
 
     /// Discards a torn tail and opens the log, or creates one if there is no segment.
-    pub fn finish(
+    pub(crate) fn finish(
         self,
         disk: Arc<dyn Disk>,
         dir: &Path,

@@ -45,7 +45,7 @@ pub(super) struct Remains {
 
 impl Remains {
     /// Reads the segments `sequences`. `checkpoints` are the positions of the replica's checkpoints.
-    pub fn read(
+    pub(crate) fn read(
         disk: &dyn Disk,
         dir: &Path,
         sequences: &[u64],
@@ -175,17 +175,17 @@ impl Remains {
     }
 
     /// Returns the last entry that is kept, or the purge point.
-    pub fn last(&self) -> Option<Position> {
+    pub(crate) fn last(&self) -> Option<Position> {
         self.kept.last().map(|entry| entry.position).or(self.purged)
     }
 
     /// Returns the last entry that is readable, but cut off from those that are kept.
-    pub fn last_cut_off(&self) -> Option<Position> {
+    pub(crate) fn last_cut_off(&self) -> Option<Position> {
         Some(self.runs.last()?.last()?.position)
     }
 
     /// Keeps all runs, and puts entries with `payload` between them. Returns the indexes of those.
-    pub fn bridge(&mut self, payload: &Bytes) -> Vec<RangeInclusive<u64>> {
+    pub(crate) fn bridge(&mut self, payload: &Bytes) -> Vec<RangeInclusive<u64>> {
         let mut gaps = Vec::new();
         for run in std::mem::take(&mut self.runs) {
             let Position { term, index: first } = run[0].position;
@@ -200,7 +200,7 @@ impl Remains {
 
     /// Writes the kept entries to a segment after `sequence` and all others, and then sets those aside. If that is
     /// interrupted, the new segment's header discards their entries when the log is read again.
-    pub fn write(
+    pub(crate) fn write(
         self,
         disk: &dyn Disk,
         dir: &Path,

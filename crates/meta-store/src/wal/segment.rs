@@ -26,24 +26,24 @@ pub(crate) struct Segment {
 }
 
 impl Segment {
-    pub fn sequence(&self) -> u64 {
+    pub(crate) fn sequence(&self) -> u64 {
         self.header.sequence
     }
 
     /// Returns the offset at which the segment's records start.
-    pub fn start(&self) -> u64 {
+    pub(crate) fn start(&self) -> u64 {
         self.header.stale.end() as u64
     }
 
     /// Removes the temporary file of a failed creation.
-    pub fn remove_unfinished(disk: &dyn Disk, dir: &Path, sequence: u64) {
+    pub(crate) fn remove_unfinished(disk: &dyn Disk, dir: &Path, sequence: u64) {
         // The file may not exist, and the next open removes it anyway.
         let _ = disk.remove_file(&building_path(dir, sequence));
     }
 
     /// Creates a segment and makes its header and name durable before it receives a record. A power failure in between
     /// leaves a `.building` file, which the next open removes.
-    pub fn create(
+    pub(crate) fn create(
         disk: &dyn Disk,
         dir: &Path,
         header: SegmentHeader,
@@ -55,7 +55,7 @@ impl Segment {
     }
 
     /// Like [`Self::create`], with `contents` after the header.
-    pub fn create_with(
+    pub(crate) fn create_with(
         disk: &dyn Disk,
         dir: &Path,
         header: SegmentHeader,
@@ -85,7 +85,7 @@ pub(crate) struct Spare {
 
 impl Spare {
     /// Removes a segment from the log by renaming its file. Durable after the next sync of the directory.
-    pub fn retire(disk: &dyn Disk, segment: Arc<Segment>, sums: SectorSums) -> Result<Self, WalError> {
+    pub(crate) fn retire(disk: &dyn Disk, segment: Arc<Segment>, sums: SectorSums) -> Result<Self, WalError> {
         let mut path = segment.path.clone().into_os_string();
         path.push(SPARE);
         let path = PathBuf::from(path);
@@ -94,18 +94,18 @@ impl Spare {
     }
 
     /// Deletes the file. If that fails, the next open deletes it.
-    pub fn delete(self, disk: &dyn Disk) {
+    pub(crate) fn delete(self, disk: &dyn Disk) {
         let _ = disk.remove_file(&self.path);
     }
 
     /// Returns the space for records that the file will have when it is reused.
-    pub fn capacity(&self) -> u64 {
+    pub(crate) fn capacity(&self) -> u64 {
         self.segment.len.saturating_sub(self.sums.end() as u64)
     }
 
     /// Turns the file into the segment with this header, and makes the header and name durable before it receives a
     /// record. Deletes the file and returns `None` if a read still uses it, or if a full disk rejects the overwrite.
-    pub fn reuse(
+    pub(crate) fn reuse(
         self,
         disk: &dyn Disk,
         dir: &Path,
@@ -158,16 +158,16 @@ pub(crate) struct Reserve {
 }
 
 impl Reserve {
-    pub fn new(dir: &Path, bytes: u64) -> Self {
+    pub(crate) fn new(dir: &Path, bytes: u64) -> Self {
         Self { path: dir.join(RESERVE), bytes, held: false }
     }
 
-    pub fn held_bytes(&self) -> u64 {
+    pub(crate) fn held_bytes(&self) -> u64 {
         if self.held { self.bytes } else { 0 }
     }
 
     /// Allocates the reserve, unless it is already held or the disk lacks the space.
-    pub fn allocate(&mut self, disk: &dyn Disk) {
+    pub(crate) fn allocate(&mut self, disk: &dyn Disk) {
         if self.held {
             return;
         }
@@ -184,7 +184,7 @@ impl Reserve {
     }
 
     /// Deletes the reserve. Returns false if there was none.
-    pub fn release(&mut self, disk: &dyn Disk) -> bool {
+    pub(crate) fn release(&mut self, disk: &dyn Disk) -> bool {
         self.held = false;
         disk.remove_file(&self.path).is_ok()
     }

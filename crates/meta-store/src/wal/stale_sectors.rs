@@ -21,19 +21,19 @@ pub(crate) struct StaleSectors {
 
 impl StaleSectors {
     /// Returns the offset at which the segment's records start.
-    pub fn end(self) -> usize {
+    pub(crate) fn end(self) -> usize {
         (SEGMENT_HEADER_BYTES + self.sectors as usize * 4).next_multiple_of(SECTOR_BYTES)
     }
 
     /// True if the table in `segment` matches its checksum.
-    pub fn is_intact(self, segment: &[u8]) -> bool {
+    pub(crate) fn is_intact(self, segment: &[u8]) -> bool {
         let sums = segment.get(SEGMENT_HEADER_BYTES..self.end());
         sums.is_some_and(|sums| crc32c::crc32c(&sums[..self.sectors as usize * 4]) == self.crc)
     }
 
     /// Zeroes, in memory, each whole sector at or after `from` that still has its stale contents. `from` is the end of
     /// the records.
-    pub fn zero_stale(self, segment: &mut [u8], from: usize) {
+    pub(crate) fn zero_stale(self, segment: &mut [u8], from: usize) {
         let first = from.div_ceil(SECTOR_BYTES);
         let (head, records) = segment.split_at_mut(self.end());
         let sums =
@@ -58,7 +58,7 @@ pub(crate) struct SectorSums {
 
 impl SectorSums {
     /// Returns the checksums of a zero-filled file, or `None` if `len` is not a multiple of the sector size.
-    pub fn of_zeros(len: u64) -> Option<Self> {
+    pub(crate) fn of_zeros(len: u64) -> Option<Self> {
         let sectors =
             usize::try_from(len).ok().filter(|len| len.is_multiple_of(SECTOR_BYTES))? / SECTOR_BYTES;
         Some(Self { checksums: vec![crc32c::crc32c(&ZEROS); sectors], partial: 0 })
@@ -66,7 +66,7 @@ impl SectorSums {
 
     /// Updates the checksums for a write at `offset`, the previous end of the records. `written` holds records up to
     /// `end` and then zeros. The rest of its last sector is assumed to be zero.
-    pub fn record_write(&mut self, mut offset: usize, mut written: &[u8], end: usize) {
+    pub(crate) fn record_write(&mut self, mut offset: usize, mut written: &[u8], end: usize) {
         let mut prefix_crc = std::mem::take(&mut self.partial);
         while !written.is_empty() {
             let sector_left = SECTOR_BYTES - offset % SECTOR_BYTES;
@@ -82,7 +82,7 @@ impl SectorSums {
     }
 
     /// Returns the encoded table for the segment that reuses the file, and the fields for that segment's header.
-    pub fn encode_for_reuse(&mut self) -> (Vec<u8>, StaleSectors) {
+    pub(crate) fn encode_for_reuse(&mut self) -> (Vec<u8>, StaleSectors) {
         self.partial = 0;
         let bytes: Vec<u8> = self.checksums.iter().flat_map(|sum| sum.to_le_bytes()).collect();
         let stale = StaleSectors { sectors: self.checksums.len() as u32, crc: crc32c::crc32c(&bytes) };
@@ -90,7 +90,7 @@ impl SectorSums {
     }
 
     /// Returns the offset at which records will start once the file is reused.
-    pub fn end(&self) -> usize {
+    pub(crate) fn end(&self) -> usize {
         StaleSectors { sectors: self.checksums.len() as u32, crc: 0 }.end()
     }
 }

@@ -49,7 +49,7 @@ pub(super) struct Mark {
 }
 
 impl Mark {
-    pub fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(SECTOR_BYTES);
         out.extend_from_slice(&MAGIC);
         let mut writer = Writer(&mut out);
@@ -65,7 +65,7 @@ impl Mark {
         out
     }
 
-    pub fn decode(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let fields = bytes.get(FIELDS_OFFSET..).filter(|_| bytes.starts_with(&MAGIC))?;
         if u32_at(bytes, MAGIC.len()) != crc32c::crc32c(fields) {
             return None;

@@ -64,7 +64,7 @@ pub(crate) struct Written {
 }
 
 impl Writer {
-    pub fn new(
+    pub(crate) fn new(
         disk: Arc<dyn Disk>,
         dir: &Path,
         options: WalOptions,
@@ -98,15 +98,15 @@ impl Writer {
     }
 
     /// Enables the reuse of purged segment files.
-    pub fn reuse_segments(&mut self) {
+    pub(crate) fn reuse_segments(&mut self) {
         self.reuses = true;
     }
 
-    pub fn salts(&self) -> Vec<u64> {
+    pub(crate) fn salts(&self) -> Vec<u64> {
         self.segments.iter().map(|live| live.segment.header.salt).collect()
     }
 
-    pub fn usage(&self) -> WalUsage {
+    pub(crate) fn usage(&self) -> WalUsage {
         let closed = self.segments.iter().take(self.segments.len().saturating_sub(1));
         WalUsage {
             spare_bytes: self.spares.len() as u64 * self.options.segment_bytes,
@@ -116,43 +116,43 @@ impl Writer {
         }
     }
 
-    pub fn release_spares(&mut self) {
+    pub(crate) fn release_spares(&mut self) {
         for spare in self.spares.drain(..) {
             spare.delete(&*self.disk);
         }
     }
 
-    pub fn release_reserve(&mut self) {
+    pub(crate) fn release_reserve(&mut self) {
         self.reserve.release(&*self.disk);
     }
 
-    pub fn restore_reserve(&mut self) {
+    pub(crate) fn restore_reserve(&mut self) {
         self.reserve.allocate(&*self.disk);
     }
 
     /// Returns the log's state according to the durable records.
-    pub fn durable(&self) -> &LogState {
+    pub(crate) fn durable(&self) -> &LogState {
         &self.durable
     }
 
     /// Returns where the durable records end.
-    pub fn end(&self) -> End {
+    pub(crate) fn end(&self) -> End {
         End { segment: self.current.sequence(), offset: self.end, len: self.current.len }
     }
 
-    pub fn disk_and_dir(&self) -> (Arc<dyn Disk>, PathBuf) {
+    pub(crate) fn disk_and_dir(&self) -> (Arc<dyn Disk>, PathBuf) {
         (Arc::clone(&self.disk), self.dir.clone())
     }
 
     /// Continues a recovered log, whose last segment ends at `end`.
-    pub fn resume(&mut self, segments: Vec<LiveSegment>, end: u64) {
+    pub(crate) fn resume(&mut self, segments: Vec<LiveSegment>, end: u64) {
         self.segments = segments.into();
         self.end = end;
         self.prewritten_end = end;
     }
 
     /// Writes and syncs a batch. After an error, the log must not be written again.
-    pub fn write(&mut self, batch: &[Record]) -> Result<Written, WalError> {
+    pub(crate) fn write(&mut self, batch: &[Record]) -> Result<Written, WalError> {
         let bytes: usize = batch.iter().map(Record::encoded_len).sum();
         let fits = self.end + bytes as u64 <= self.current.len;
         let new_segment =
@@ -205,7 +205,7 @@ impl Writer {
     }
 
     /// Zero-fills the next part of the segment if its file is new. Returns true if more remains.
-    pub fn prewrite(&mut self) -> Result<bool, WalError> {
+    pub(crate) fn prewrite(&mut self) -> Result<bool, WalError> {
         let segment = Arc::clone(&self.current);
         // The page that holds the end of the records is already written.
         let from = self.prewritten_end.next_multiple_of(page_bytes(&self.options));
@@ -226,7 +226,7 @@ impl Writer {
 
     /// Replaces the appender until the next segment starts.
     #[cfg(test)]
-    pub fn write_with(&mut self, appender: Box<dyn Appender>) {
+    pub(crate) fn write_with(&mut self, appender: Box<dyn Appender>) {
         self.appender = Some(appender);
     }
 

@@ -12,7 +12,7 @@ use crate::{
 
 impl Client<'_> {
     /// Returns the server that verified the credential, and whom it identified.
-    pub async fn whoami(self) -> Result<(String, WhoAmI), Failure> {
+    pub(crate) async fn whoami(self) -> Result<(String, WhoAmI), Failure> {
         let dispatchers = match self.dispatchers().await {
             // A store user may lack the permission to look up dispatchers. Only they know tokens.
             Err(failure)

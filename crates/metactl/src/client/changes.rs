@@ -23,7 +23,7 @@ const POLL_WITHOUT_WATCH: Duration = Duration::from_millis(500);
 const STORE_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A source of change notifications.
-pub enum Changes {
+pub(crate) enum Changes {
     /// Watched in the store.
     Store(EtcdKv),
     /// Polled through dispatchers, with the timeout of a call.
@@ -32,7 +32,7 @@ pub enum Changes {
 
 impl Changes {
     /// Returns when a record in `scope` has changed after `revision`, or may have.
-    pub async fn after(&self, scope: &Scope, revision: Revision) {
+    pub(crate) async fn after(&self, scope: &Scope, revision: Revision) {
         let changed = async {
             match self {
                 Self::Store(kv) => {
@@ -69,7 +69,7 @@ async fn changed(kv: &EtcdKv, range: &KeyRange, start_revision: Revision) {
 
 impl Client<'_> {
     /// Watches the source that [`Self::load`] reads.
-    pub fn changes(self) -> Result<Changes, Failure> {
+    pub(crate) fn changes(self) -> Result<Changes, Failure> {
         Ok(match self.globals.reads_through_dispatchers {
             true => Changes::Dispatchers(Dispatchers::configured(self.globals)?, self.timeout()),
             false => Changes::Store(self.kv()?),
@@ -77,7 +77,7 @@ impl Client<'_> {
     }
 
     /// Reads a scope, and retries for up to [`STORE_RETRY_TIMEOUT`] while the store is unavailable.
-    pub async fn load_with_retry(self, scope: &Scope) -> Result<View, Failure> {
+    pub(crate) async fn load_with_retry(self, scope: &Scope) -> Result<View, Failure> {
         let start = Instant::now();
         let mut backoff = Policy::UNAVAILABLE.start();
         loop {
@@ -92,7 +92,7 @@ impl Client<'_> {
 
     /// Calls `check` on the current records of `scope`, and again after each change, until it breaks with a result. Returns
     /// `None` when `time` has elapsed. The first read is not retried, so a wrong address fails immediately.
-    pub async fn until<T>(
+    pub(crate) async fn until<T>(
         self,
         scope: &Scope,
         time: Option<Duration>,

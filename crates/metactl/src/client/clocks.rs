@@ -9,7 +9,7 @@ use crate::exit::Failure;
 
 /// How the clocks of the cluster and of this machine compare.
 #[derive(Default)]
-pub struct Clocks {
+pub(crate) struct Clocks {
     pub agreement: Agreement,
     /// By how much this machine's clock is ahead.
     own_offset_ms: i64,
@@ -17,7 +17,7 @@ pub struct Clocks {
 
 impl Clocks {
     /// Converts a dispatcher's response, which has just arrived.
-    pub fn reported(clocks: Option<StoreClocks>) -> Self {
+    pub(crate) fn reported(clocks: Option<StoreClocks>) -> Self {
         clocks.map_or_else(Self::default, |clocks| Self {
             own_offset_ms: host_ms().cast_signed() - clocks.now.cast_signed(),
             agreement: clocks.into_agreement(),
@@ -25,7 +25,7 @@ impl Clocks {
     }
 
     /// Returns a warning if this machine's clock is wrong.
-    pub fn own_warning(&self) -> Option<String> {
+    pub(crate) fn own_warning(&self) -> Option<String> {
         let remedy = if self.agreement.is_split { "" } else { ": correct it before you issue certificates" };
         let offset = describe_offset(self.own_offset_ms);
         (self.own_offset_ms.unsigned_abs() > TOLERANCE_MS).then(|| {
@@ -37,14 +37,14 @@ impl Clocks {
 impl Client<'_> {
     /// Makes [`crate::show::now_ms`] the cluster's time, and returns that. If the store does not report it, this machine's
     /// clock stays in use, and the command's next call reports any outage.
-    pub async fn sync_clock(self) -> Now {
+    pub(crate) async fn sync_clock(self) -> Now {
         let clock = ClusterClock::reading();
         drop(Box::pin(self.compare(&clock)).await);
         clock.now()
     }
 
     /// Asks the store, or else a dispatcher, which clocks are wrong.
-    pub async fn clocks(self) -> Result<Clocks, Failure> {
+    pub(crate) async fn clocks(self) -> Result<Clocks, Failure> {
         if self.globals.endpoints.is_empty() {
             return Ok(Clocks::reported(self.store_members().await?.clocks));
         }

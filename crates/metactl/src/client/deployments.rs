@@ -18,7 +18,7 @@ use crate::exit::Failure;
 const STATE_TIMEOUT: Duration = Duration::from_secs(16 * 60);
 
 /// Query parameters. Those without a value are not sent.
-pub type Parameters<'a> = [(&'a str, Option<String>)];
+pub(crate) type Parameters<'a> = [(&'a str, Option<String>)];
 
 pub(super) fn with_query(path: &str, parameters: &Parameters<'_>) -> String {
     let pairs = parameters
@@ -34,22 +34,22 @@ impl Client<'_> {
         parse(self.dispatchers().await?.call(method, path, true, with_timeout).await?).await
     }
 
-    pub async fn deployments(self) -> Result<Deployments, Failure> {
+    pub(crate) async fn deployments(self) -> Result<Deployments, Failure> {
         self.ask(Method::GET, "/deployments").await
     }
 
     /// Reads the deployment with a valid name.
-    pub async fn deployment(self, name: &str) -> Result<DeploymentDetails, Failure> {
+    pub(crate) async fn deployment(self, name: &str) -> Result<DeploymentDetails, Failure> {
         self.ask(Method::GET, &format!("/deployments/{name}")).await
     }
 
     /// Reads the samples of the deployment with a valid name.
-    pub async fn deployment_metrics(self, name: &str) -> Result<DeploymentMetrics, Failure> {
+    pub(crate) async fn deployment_metrics(self, name: &str) -> Result<DeploymentMetrics, Failure> {
         self.ask(Method::GET, &format!("/deployments/{name}/metrics")).await
     }
 
     /// Creates or changes a deployment, with a local `jar` unless the request names one.
-    pub async fn apply_deployment(
+    pub(crate) async fn apply_deployment(
         self,
         name: &str,
         request: &DeploymentRequest,
@@ -64,7 +64,7 @@ impl Client<'_> {
         parse(self.send_with_jar(&dispatchers, Method::PUT, &path, &body, jar).await?).await
     }
 
-    pub async fn act_on_deployment(
+    pub(crate) async fn act_on_deployment(
         self,
         name: &str,
         action: &str,
@@ -73,14 +73,14 @@ impl Client<'_> {
         self.ask(Method::POST, &with_query(&format!("/deployments/{name}/{action}"), query)).await
     }
 
-    pub async fn delete_deployment(self, name: &str, force: bool) -> Result<(), Failure> {
+    pub(crate) async fn delete_deployment(self, name: &str, force: bool) -> Result<(), Failure> {
         self.ask::<serde::de::IgnoredAny>(Method::DELETE, &format!("/deployments/{name}?force={force}"))
             .await
             .map(drop)
     }
 
     /// Lists or prunes the state directory, or the part of it with a deployment's valid name.
-    pub async fn state(
+    pub(crate) async fn state(
         self,
         name: Option<&str>,
         older_than: Option<String>,
@@ -104,14 +104,14 @@ impl Client<'_> {
     }
 
     /// Stores the request for a savepoint of a job.
-    pub async fn request_savepoint(self, job: &JobId, query: &Parameters<'_>) -> Result<(), Failure> {
+    pub(crate) async fn request_savepoint(self, job: &JobId, query: &Parameters<'_>) -> Result<(), Failure> {
         self.ask::<serde::de::IgnoredAny>(Method::POST, &with_query(&format!("/jobs/{job}/snapshots"), query))
             .await
             .map(drop)
     }
 
     /// Waits for the result of the savepoint request with this id, and returns the savepoint's path.
-    pub async fn await_savepoint(self, job: &JobId, id: &str) -> Result<String, Failure> {
+    pub(crate) async fn await_savepoint(self, job: &JobId, id: &str) -> Result<String, Failure> {
         let check = |view: &View| {
             let record = find_job(view, job)?;
             let request = record.snapshots().requests.into_iter().find(|it| it.id.as_deref() == Some(id));

@@ -33,7 +33,7 @@ impl Stub {
 }
 
 /// Calls `preview` with the file to attach and the value of the parameter `stub-of`. `digests` default to that of the bytes.
-pub async fn preview_with_stub<T>(
+pub(crate) async fn preview_with_stub<T>(
     jar: &Path,
     digests: Option<&str>,
     preview: impl AsyncFn(&Path, Option<String>) -> Result<T, Failure>,

@@ -19,12 +19,12 @@ use crate::exit::Failure;
 
 impl Client<'_> {
     /// Returns the uploaded JARs, newest first.
-    pub async fn jars(self) -> Result<Vec<JarFile>, Failure> {
+    pub(crate) async fn jars(self) -> Result<Vec<JarFile>, Failure> {
         Ok(self.fetch::<JarList>(Method::GET, "/jars").await?.files)
     }
 
     /// Uploads a JAR. Returns its id and its file name.
-    pub async fn upload_jar(self, file: &Path) -> Result<(String, String), Failure> {
+    pub(crate) async fn upload_jar(self, file: &Path) -> Result<(String, String), Failure> {
         #[derive(Deserialize)]
         struct Uploaded {
             filename: String,
@@ -48,7 +48,7 @@ impl Client<'_> {
     }
 
     /// Deletes a JAR's id.
-    pub async fn delete_jar(self, id: &str) -> Result<(), Failure> {
+    pub(crate) async fn delete_jar(self, id: &str) -> Result<(), Failure> {
         let missing = || Failure::not_found(format!("there is no JAR \"{id}\": see metactl jar list"));
         // Other text, such as `..`, could select another route.
         if !id.ends_with(".jar") {

@@ -12,30 +12,30 @@ use super::{Client, find_job};
 use crate::exit::Failure;
 
 /// The minimum length of a prefix.
-pub const SHORT_PREFIX: usize = 4;
+pub(crate) const SHORT_PREFIX: usize = 4;
 /// The minimum length of a prefix in the commands that scripts call with trigger ids. An unknown trigger id, such as a
 /// build number, must not select an unrelated job.
-pub const LONG_PREFIX: usize = 8;
+pub(crate) const LONG_PREFIX: usize = 8;
 /// The number of ids that the error for an ambiguous prefix lists.
 const MAX_CANDIDATES: usize = 5;
 
 /// A name as the user typed it. Every job id and prefix is also a valid trigger id.
 #[derive(Debug, Clone)]
-pub struct JobName(TriggerId);
+pub(crate) struct JobName(TriggerId);
 
 impl JobName {
     /// Returns the name as a trigger id, without a lookup.
-    pub fn as_trigger(&self) -> &TriggerId {
+    pub(crate) fn as_trigger(&self) -> &TriggerId {
         &self.0
     }
 
     /// Whether the name has the form of a job id or its prefix.
-    pub fn is_prefix(&self) -> bool {
+    pub(crate) fn is_prefix(&self) -> bool {
         self.0.as_str().parse::<JobIdPrefix>().is_ok()
     }
 
     /// Resolves the argument of a `job` command, where a job id takes precedence over an equal trigger id.
-    pub async fn job(&self, client: Client<'_>) -> Result<JobId, Failure> {
+    pub(crate) async fn job(&self, client: Client<'_>) -> Result<JobId, Failure> {
         let key = self.0.as_str().parse().ok().map(|job| JobKey { job });
         let scope = key.iter().fold(Scope::run(&self.0), Scope::and_key);
         let view = client.load(scope).await?;
@@ -46,13 +46,13 @@ impl JobName {
     }
 
     /// Resolves the argument of a `run` command to the run's job.
-    pub async fn job_of_run(&self, client: Client<'_>, min_digits: usize) -> Result<JobId, Failure> {
+    pub(crate) async fn job_of_run(&self, client: Client<'_>, min_digits: usize) -> Result<JobId, Failure> {
         let view = client.load(Scope::run(&self.0)).await?;
         self.by_trigger_or_prefix(client, &view, "run", min_digits).await
     }
 
     /// Resolves the argument of a `run` command to a run that has a record or a token.
-    pub async fn run(&self, client: Client<'_>) -> Result<TriggerId, Failure> {
+    pub(crate) async fn run(&self, client: Client<'_>) -> Result<TriggerId, Failure> {
         let view = client.load(Scope::run(&self.0)).await?;
         if job_of(&view, &self.0)?.is_some() {
             return Ok(self.0.clone());

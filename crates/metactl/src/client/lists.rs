@@ -14,18 +14,18 @@ use super::{
 use crate::exit::Failure;
 
 /// The rows of a list in their printed form.
-pub struct Found<T> {
+pub(crate) struct Found<T> {
     pub rows: Vec<(Position, T)>,
     /// True if the limit ended the list.
     pub has_more: bool,
 }
 
 impl<T> Found<T> {
-    pub fn sort_newest_first(&mut self) {
+    pub(crate) fn sort_newest_first(&mut self) {
         self.rows.sort_unstable_by(|a, b| a.0.cmp(&b.0));
     }
 
-    pub fn into_rows(self) -> Vec<T> {
+    pub(crate) fn into_rows(self) -> Vec<T> {
         self.rows.into_iter().map(|(_, row)| row).collect()
     }
 }
@@ -33,7 +33,7 @@ impl<T> Found<T> {
 impl Client<'_> {
     /// Reads a list until it ends or has `limit` rows. Only one page of records is held at a time. Each unreadable record
     /// that is not in `warned` is named on stderr.
-    pub async fn list<T>(
+    pub(crate) async fn list<T>(
         self,
         query: &Query,
         limit: Option<usize>,

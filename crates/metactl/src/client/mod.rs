@@ -13,8 +13,8 @@ mod jars;
 mod job_name;
 mod lists;
 mod nodes;
-pub mod output;
-pub mod packages;
+pub(crate) mod output;
+pub(crate) mod packages;
 mod raw;
 mod rest;
 mod runs;
@@ -32,7 +32,7 @@ use records::{Plan, Rejection, Scope, View, commit};
 use reqwest::{Method, Response};
 use serde::de::DeserializeOwned;
 
-pub use self::{
+pub(crate) use self::{
     clocks::Clocks,
     jar_stub::preview_with_stub,
     job_name::{JobName, LONG_PREFIX, SHORT_PREFIX},
@@ -48,20 +48,20 @@ use crate::{cli::Globals, exit::Failure};
 
 /// The client of one cluster.
 #[derive(Debug, Clone, Copy)]
-pub struct Client<'a> {
+pub(crate) struct Client<'a> {
     globals: &'a Globals,
 }
 
 impl Globals {
     /// Returns the client of the cluster that these settings select.
-    pub fn client(&self) -> Client<'_> {
+    pub(crate) fn client(&self) -> Client<'_> {
         Client { globals: self }
     }
 }
 
 impl Client<'_> {
     /// Connects to the store.
-    pub fn kv(self) -> Result<EtcdKv, Failure> {
+    pub(crate) fn kv(self) -> Result<EtcdKv, Failure> {
         let Globals { endpoints, user, tls, .. } = self.globals;
         let options =
             EtcdOptions { call_timeout: self.timeout(), login: user.clone(), ..EtcdOptions::default() };

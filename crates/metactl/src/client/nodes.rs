@@ -26,7 +26,7 @@ use crate::{
 // The variants have no doc comments, which would switch `--help` to its long layout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
-pub enum NodeState {
+pub(crate) enum NodeState {
     Alive,
     Cordoned,
     Draining,
@@ -38,7 +38,7 @@ pub enum NodeState {
 /// A node that is registered or has left.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct NodeSummary {
+pub(crate) struct NodeSummary {
     pub node: String,
     pub roles: Vec<Role>,
     pub rest_address: Option<String>,
@@ -54,7 +54,7 @@ pub struct NodeSummary {
 /// The fields that depend on whether a node is registered.
 #[derive(Serialize)]
 #[serde(untagged, rename_all_fields = "camelCase")]
-pub enum Presence {
+pub(crate) enum Presence {
     Registered {
         incarnation: i64,
         slots: u32,
@@ -90,12 +90,12 @@ struct ReportedNode {
 
 impl Client<'_> {
     /// Returns the registered nodes and then, on request, those that have left.
-    pub async fn nodes(self, with_departed: bool) -> Result<Vec<NodeSummary>, Failure> {
+    pub(crate) async fn nodes(self, with_departed: bool) -> Result<Vec<NodeSummary>, Failure> {
         Ok(self.nodes_and_odd_hosts(with_departed).await?.0)
     }
 
     /// Like [`Self::nodes`], with what is wrong with those that are registered.
-    pub async fn nodes_and_odd_hosts(
+    pub(crate) async fn nodes_and_odd_hosts(
         self,
         with_departed: bool,
     ) -> Result<(Vec<NodeSummary>, Vec<Reason>), Failure> {
@@ -121,7 +121,7 @@ impl Client<'_> {
     }
 
     /// Deletes the record of a node that has left, and its drain.
-    pub async fn forget_node(self, name: &str) -> Result<(), Failure> {
+    pub(crate) async fn forget_node(self, name: &str) -> Result<(), Failure> {
         // `commit` recognizes its own deletion after a lost response only if the planner then rejects it as not found.
         let forget = |view: &View| match nodes::forget(view, name)? {
             plan if plan.is_empty() => Err(Rejection::not_found(format!(
@@ -133,14 +133,14 @@ impl Client<'_> {
     }
 
     /// Stops placements on a node.
-    pub async fn cordon(self, node: &str) -> Result<(), Failure> {
+    pub(crate) async fn cordon(self, node: &str) -> Result<(), Failure> {
         let now_ms = self.sync_clock().await.date_ms;
         self.commit(&nodes::departures_scope(), "node list", |view: &View| nodes::cordon(view, node, now_ms))
             .await
     }
 
     /// Ends the drain of a node, and keeps it closed to new jobs.
-    pub async fn only_cordon(self, node: &str) -> Result<(), Failure> {
+    pub(crate) async fn only_cordon(self, node: &str) -> Result<(), Failure> {
         let now_ms = self.sync_clock().await.date_ms;
         self.commit(&nodes::departures_scope(), "node list", |view: &View| {
             nodes::only_cordon(view, node, now_ms)
@@ -149,7 +149,7 @@ impl Client<'_> {
     }
 
     /// Moves the jobs that wait for a lost node. A repeated request finds that none waits.
-    pub async fn declare_dead(self, node: &str) -> Result<DeclaredDead, Failure> {
+    pub(crate) async fn declare_dead(self, node: &str) -> Result<DeclaredDead, Failure> {
         let (dispatchers, path) =
             (self.dispatchers().await?, format!("/nodes/{}/dead", encode_segment(node)));
         let sent = dispatchers.call(Method::POST, &path, true, async |it| Ok(it.timeout(self.timeout())));
@@ -157,12 +157,12 @@ impl Client<'_> {
     }
 
     /// Asks the nodes, through a dispatcher, which jobs they run. It needs no quorum.
-    pub async fn outage(self) -> Result<OutageReport, Failure> {
+    pub(crate) async fn outage(self) -> Result<OutageReport, Failure> {
         self.fetch(Method::GET, "/outage").await
     }
 
     /// Kills the processes of a job during an outage of the store, and returns them.
-    pub async fn kill_job(self, job: &JobId) -> Result<OutageReport, Failure> {
+    pub(crate) async fn kill_job(self, job: &JobId) -> Result<OutageReport, Failure> {
         /// How long a dispatcher waits for the nodes.
         const KILL_TIME: Duration = Duration::from_secs(10);
         let path = format!("/outage/jobs/{job}/kill");
@@ -178,7 +178,7 @@ impl Client<'_> {
 
     /// Drains a node, and reports the jobs that are left on it after each change. Batch jobs may stay for `deadline`.
     /// Returns false after `timeout`.
-    pub async fn drain(
+    pub(crate) async fn drain(
         self,
         node: &str,
         deadline: Option<Duration>,
@@ -209,7 +209,7 @@ impl Client<'_> {
 
     /// Waits until other nodes have copied the packages of a drained node, and reports those that are left after each check.
     /// Returns those that no node can take because all are drained, or `None` after `timeout`.
-    pub async fn await_copies(
+    pub(crate) async fn await_copies(
         self,
         node: &str,
         timeout: Duration,
@@ -237,7 +237,7 @@ impl Client<'_> {
     }
 
     /// Lets a drained or cordoned node accept jobs again.
-    pub async fn cancel_drain(self, node: &str) -> Result<(), Failure> {
+    pub(crate) async fn cancel_drain(self, node: &str) -> Result<(), Failure> {
         let cancel = |view: &View| {
             if view.get(&NodeKey { node: node.into() })?.is_none()
                 && view.created_at(&NodeDrainKey { node: node.into() })?.is_none()
@@ -252,7 +252,7 @@ impl Client<'_> {
     }
 
     /// Returns the status of every reconciler, which one dispatcher collects from all processes.
-    pub async fn reconcilers(self) -> Result<Reconcilers, Failure> {
+    pub(crate) async fn reconcilers(self) -> Result<Reconcilers, Failure> {
         self.fetch(Method::GET, "/reconcilers").await
     }
 }

@@ -23,14 +23,14 @@ const LOG_TAIL_ONLY: &str = "x-log-tail-only";
 
 /// One of the two output streams of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Source {
+pub(crate) enum Source {
     Stdout,
     Stderr,
 }
 
 impl Source {
     /// Returns the name that the REST API uses.
-    pub fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Stdout => "stdout",
             Self::Stderr => "stderr",
@@ -39,7 +39,7 @@ impl Source {
 }
 
 /// One stream of one attempt, read up to `at`.
-pub struct Stream {
+pub(crate) struct Stream {
     job: JobId,
     /// The attempt's number, or `latest`.
     attempt: String,
@@ -54,7 +54,7 @@ pub struct Stream {
 }
 
 impl Stream {
-    pub fn new(job: &JobId, attempt: &str, source: Source, target: Source) -> Self {
+    pub(crate) fn new(job: &JobId, attempt: &str, source: Source, target: Source) -> Self {
         Self {
             job: job.clone(),
             attempt: attempt.to_owned(),
@@ -67,12 +67,12 @@ impl Stream {
     }
 
     /// Skips the output before this time, if one is given.
-    pub fn since(self, since_ms: Option<u64>) -> Self {
+    pub(crate) fn since(self, since_ms: Option<u64>) -> Self {
         Self { since_ms, ..self }
     }
 
     /// Prints the output from `at` to the stream's length at the first request. Later output may wait for the next call.
-    pub async fn print_available(&mut self, client: Client<'_>) -> Result<(), Failure> {
+    pub(crate) async fn print_available(&mut self, client: Client<'_>) -> Result<(), Failure> {
         let (dispatchers, mut end) = (client.dispatchers().await?, None);
         loop {
             let path = path(&self.job, &self.attempt, self.source);
@@ -120,7 +120,7 @@ impl Stream {
     }
 
     /// Ends an incomplete line, so that output which does not continue it starts on its own line.
-    pub fn end_line(&mut self) -> io::Result<()> {
+    pub(crate) fn end_line(&mut self) -> io::Result<()> {
         if self.is_inside_line { self.write(b"\n") } else { Ok(()) }
     }
 
@@ -133,7 +133,7 @@ impl Stream {
     }
 
     /// Tells the user if this is an empty stdout, and the attempt has written to stderr.
-    pub async fn point_to_stderr(&self, client: Client<'_>) {
+    pub(crate) async fn point_to_stderr(&self, client: Client<'_>) {
         if self.source == Source::Stdout
             && self.at == 0
             && let Ok(Tail { size: size @ 1.., .. }) =
@@ -148,7 +148,7 @@ impl Stream {
 }
 
 /// The end of a stream.
-pub struct Tail {
+pub(crate) struct Tail {
     /// The last [`TAIL_BYTES`]. Invalid UTF-8 is replaced.
     pub text: String,
     /// The length of the whole stream.
@@ -156,7 +156,12 @@ pub struct Tail {
 }
 
 /// Reads the end of a stream from the attempt's node or, if that is gone, from the store.
-pub async fn tail(client: Client<'_>, job: &JobId, attempt: &str, source: Source) -> Result<Tail, Failure> {
+pub(crate) async fn tail(
+    client: Client<'_>,
+    job: &JobId,
+    attempt: &str,
+    source: Source,
+) -> Result<Tail, Failure> {
     let path = format!("{}?offset=-{TAIL_BYTES}&limit={TAIL_BYTES}", path(job, attempt, source));
     let response = client.call(Method::GET, &path).await?;
     let size = number(&response, LOG_SIZE).unwrap_or(0);

@@ -13,14 +13,14 @@ use super::{Client, Dispatchers};
 use crate::{exit::Failure, store::Store};
 
 /// A connection that only reads.
-pub enum RawStore {
+pub(crate) enum RawStore {
     Replica(Store),
     Rest { dispatchers: Dispatchers, timeout: Duration },
 }
 
 impl Client<'_> {
     /// Connects to a replica, or to the dispatchers if the context has no endpoints.
-    pub async fn raw_store(self) -> Result<RawStore, Failure> {
+    pub(crate) async fn raw_store(self) -> Result<RawStore, Failure> {
         if !self.globals.endpoints.is_empty() {
             return Store::connect(self.globals).await.map(RawStore::Replica);
         }
@@ -28,13 +28,13 @@ impl Client<'_> {
     }
 
     /// Returns the store's members and alarms as a dispatcher sees them.
-    pub async fn store_members(self) -> Result<StoreMembers, Failure> {
+    pub(crate) async fn store_members(self) -> Result<StoreMembers, Failure> {
         parse(self.dispatchers().await?.simple(Method::GET, "/records/members", self.timeout()).await?).await
     }
 }
 
 impl RawStore {
-    pub async fn range(&self, request: RangeRequest) -> Result<RangeReply, Failure> {
+    pub(crate) async fn range(&self, request: RangeRequest) -> Result<RangeReply, Failure> {
         let reply = self.read_txn(Txn { success: vec![Op::Range(request)], ..Txn::default() }).await?;
         match reply.value.replies.into_iter().next() {
             Some(OpReply::Range(range)) => Ok(range),

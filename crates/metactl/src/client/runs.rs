@@ -31,7 +31,7 @@ use super::{
 use crate::{exit::Failure, show};
 
 /// The state and the history of a run at one revision.
-pub struct Report {
+pub(crate) struct Report {
     state: RunState,
     /// The job's timeline. It is present if the job is.
     pub timeline: Option<Timeline>,
@@ -63,7 +63,7 @@ impl Report {
 impl Client<'_> {
     /// Submits a run, with a local `jar` unless the request names one. Returns the response, and whether an equal request
     /// was admitted before. The trigger id makes the request idempotent, so it is retried.
-    pub async fn submit(
+    pub(crate) async fn submit(
         self,
         request: &RunRequest,
         jar: Option<&Path>,
@@ -75,7 +75,7 @@ impl Client<'_> {
     }
 
     /// Fails if [`Self::submit`] would, once the packages in `to_upload` exist.
-    pub async fn preview_run(
+    pub(crate) async fn preview_run(
         self,
         request: &RunRequest,
         jar: Option<&Path>,
@@ -119,12 +119,12 @@ impl Client<'_> {
     }
 
     /// Returns the id of a run's job.
-    pub async fn job_id(self, trigger: &TriggerId) -> Result<JobId, Failure> {
+    pub(crate) async fn job_id(self, trigger: &TriggerId) -> Result<JobId, Failure> {
         existing(&self.load(Scope::run(trigger)).await?, trigger)
     }
 
     /// Reads a run that has a record or a token.
-    pub async fn run(self, trigger: &TriggerId) -> Result<Report, Failure> {
+    pub(crate) async fn run(self, trigger: &TriggerId) -> Result<Report, Failure> {
         let id = self.job_id(trigger).await?;
         let view = self.load_to_list(Report::scope(&id, Some(trigger))).await?;
         existing(&view, trigger)?;
@@ -132,13 +132,17 @@ impl Client<'_> {
     }
 
     /// Reads a job without its run. Fails if the job's record is gone or unreadable.
-    pub async fn job(self, id: &JobId) -> Result<(JobView, Report), Failure> {
+    pub(crate) async fn job(self, id: &JobId) -> Result<(JobView, Report), Failure> {
         let view = self.load(Report::scope(id, None)).await?;
         Ok((jobs::job(&view, id)?.ok_or_else(|| no_job(id))?, Report::of(&view, id, None)?))
     }
 
     /// Reads whatever is left of a job and its run. `name` is the trigger id to use if the job's record is gone.
-    pub async fn job_with_run(self, id: &JobId, name: &TriggerId) -> Result<(TriggerId, Report), Failure> {
+    pub(crate) async fn job_with_run(
+        self,
+        id: &JobId,
+        name: &TriggerId,
+    ) -> Result<(TriggerId, Report), Failure> {
         let key = JobKey::new(id);
         let job = self.load(Scope::default().and_key(&key)).await?.readable(&key)?;
         let trigger = job.map_or_else(|| name.clone(), |job| job.value.trigger);
@@ -152,7 +156,7 @@ impl Client<'_> {
     }
 
     /// Calls `check` with the run's report, and again after each change, as [`Self::until`] does.
-    pub async fn watch_run<T>(
+    pub(crate) async fn watch_run<T>(
         self,
         trigger: &TriggerId,
         id: &JobId,
@@ -169,7 +173,7 @@ impl Client<'_> {
     }
 
     /// Waits briefly until a dispatcher has completed the run, which it does after the job's end.
-    pub async fn await_completion(self, trigger: &TriggerId) -> Result<(), Failure> {
+    pub(crate) async fn await_completion(self, trigger: &TriggerId) -> Result<(), Failure> {
         let check = |view: &View| {
             let is_open = view.get(&RunKey::new(trigger))?.is_some_and(|run| run.phase != Phase::Completed);
             Ok(if is_open { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
@@ -178,7 +182,7 @@ impl Client<'_> {
     }
 
     /// Deletes a run. Returns true if its job is still being cancelled.
-    pub async fn delete_run(self, trigger: &TriggerId) -> Result<bool, Failure> {
+    pub(crate) async fn delete_run(self, trigger: &TriggerId) -> Result<bool, Failure> {
         // The dispatcher must respond before this client's request times out.
         let wait = self.timeout().mul_f32(0.8).as_millis();
         let path = format!("/run-async/{}?timeout_ms={wait}", encode_segment(trigger.as_str()));
@@ -186,7 +190,7 @@ impl Client<'_> {
     }
 
     /// Stores the request to cancel a job.
-    pub async fn cancel_job(self, id: &JobId, force: bool) -> Result<(), Failure> {
+    pub(crate) async fn cancel_job(self, id: &JobId, force: bool) -> Result<(), Failure> {
         // Checked here, because the dispatcher's error uses Flink's text, which does not name the job.
         let view = self.load(Scope::default().and_job(id)).await?;
         view.created_at(&JobKey::new(id))?.ok_or_else(|| no_job(id))?;
@@ -196,7 +200,7 @@ impl Client<'_> {
 
 impl Dispatchers {
     /// Stores the request to cancel a job that is known to exist. A second request changes nothing, so it is retried.
-    pub async fn cancel_job(&self, id: &JobId, force: bool, timeout: Duration) -> Result<(), Failure> {
+    pub(crate) async fn cancel_job(&self, id: &JobId, force: bool, timeout: Duration) -> Result<(), Failure> {
         let path = format!("/jobs/{id}?mode=cancel{}", if force { "&force=true" } else { "" });
         self.call(Method::PATCH, &path, true, async |request| Ok(request.timeout(timeout))).await.map(drop)
     }
@@ -212,6 +216,6 @@ fn no_job(id: &JobId) -> Failure {
 }
 
 /// Returns the job's record, or a "not found" failure.
-pub fn find_job(view: &View, id: &JobId) -> Result<Job, Failure> {
+pub(crate) fn find_job(view: &View, id: &JobId) -> Result<Job, Failure> {
     Ok(view.get(&JobKey::new(id))?.ok_or_else(|| no_job(id))?.value)
 }

@@ -31,7 +31,7 @@ impl Client<'_> {
     }
 
     /// Reads every page of the list.
-    pub async fn schedules(self) -> Result<Schedules, Failure> {
+    pub(crate) async fn schedules(self) -> Result<Schedules, Failure> {
         let mut all = Schedules::default();
         loop {
             let path = with_query("/schedules", &[("cursor", all.next.take())]);
@@ -46,16 +46,20 @@ impl Client<'_> {
     }
 
     /// Reads the schedule with a valid name.
-    pub async fn schedule(self, name: &str) -> Result<ScheduleDetails, Failure> {
+    pub(crate) async fn schedule(self, name: &str) -> Result<ScheduleDetails, Failure> {
         self.schedule_with(name, &[]).await
     }
 
-    pub async fn schedule_with(self, name: &str, query: &Parameters<'_>) -> Result<ScheduleDetails, Failure> {
+    pub(crate) async fn schedule_with(
+        self,
+        name: &str,
+        query: &Parameters<'_>,
+    ) -> Result<ScheduleDetails, Failure> {
         self.ask_of_schedules(Method::GET, &with_query(&format!("/schedules/{name}"), query)).await
     }
 
     /// Creates or changes a schedule, with a local `jar` unless the request names one.
-    pub async fn apply_schedule(
+    pub(crate) async fn apply_schedule(
         self,
         name: &str,
         request: &ScheduleRequest,
@@ -67,7 +71,7 @@ impl Client<'_> {
         parse(self.send_with_jar(&dispatchers, Method::PUT, &path, request, jar).await?).await
     }
 
-    pub async fn act_on_schedule(
+    pub(crate) async fn act_on_schedule(
         self,
         name: &str,
         action: &str,
@@ -83,7 +87,7 @@ impl Client<'_> {
     }
 
     /// Returns the warnings of the deletion.
-    pub async fn delete_schedule(self, name: &str) -> Result<Vec<String>, Failure> {
+    pub(crate) async fn delete_schedule(self, name: &str) -> Result<Vec<String>, Failure> {
         /// After a lost response, the body is the error of a schedule that is gone.
         #[derive(serde::Deserialize)]
         struct Deleted {

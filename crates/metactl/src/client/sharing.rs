@@ -24,29 +24,31 @@ impl Client<'_> {
     }
 
     /// Returns the quotas, and what counts against them.
-    pub async fn quotas(self) -> Result<Quotas, Failure> {
+    pub(crate) async fn quotas(self) -> Result<Quotas, Failure> {
         parse(self.call_idempotent(Method::GET, "/quotas", |request| request).await?).await
     }
 
     /// Replaces a user's quota.
-    pub async fn set_quota(self, user: &str, caps: Caps) -> Result<(), Failure> {
+    pub(crate) async fn set_quota(self, user: &str, caps: Caps) -> Result<(), Failure> {
         let path = format!("/quotas/{}", encode_segment(user));
         self.call_idempotent(Method::PUT, &path, |request| request.json(&caps)).await.map(drop)
     }
 
     /// Deletes a user's quota.
-    pub async fn delete_quota(self, user: &str) -> Result<(), Failure> {
+    pub(crate) async fn delete_quota(self, user: &str) -> Result<(), Failure> {
         let path = format!("/quotas/{}", encode_segment(user));
         self.call_idempotent(Method::DELETE, &path, |request| request).await.map(drop)
     }
 
     /// Returns the secrets, without their values.
-    pub async fn secrets(self) -> Result<Secrets, Failure> {
+    pub(crate) async fn secrets(self) -> Result<Secrets, Failure> {
         parse(self.call_idempotent(Method::GET, "/secrets", |request| request).await?).await
     }
 
     /// Like [`Self::secrets`], from each dispatcher with its URL. They may have different keys.
-    pub async fn secrets_by_dispatcher(self) -> Result<Vec<(String, Result<Secrets, Failure>)>, Failure> {
+    pub(crate) async fn secrets_by_dispatcher(
+        self,
+    ) -> Result<Vec<(String, Result<Secrets, Failure>)>, Failure> {
         let ask = async |(url, dispatcher): (String, Dispatchers)| {
             let response = dispatcher.simple(Method::GET, "/secrets", self.timeout()).await;
             (url, async { parse(response?).await }.await)
@@ -56,7 +58,7 @@ impl Client<'_> {
     }
 
     /// Stores a secret under a valid name. Without `allowed`, the users who may use it stay the same.
-    pub async fn put_secret(
+    pub(crate) async fn put_secret(
         self,
         name: &str,
         value: &[u8],
@@ -71,12 +73,12 @@ impl Client<'_> {
     }
 
     /// Deletes the secret with a valid name.
-    pub async fn delete_secret(self, name: &str) -> Result<(), Failure> {
+    pub(crate) async fn delete_secret(self, name: &str) -> Result<(), Failure> {
         self.call_idempotent(Method::DELETE, &format!("/secrets/{name}"), |request| request).await.map(drop)
     }
 
     /// Encrypts every secret under the newest key.
-    pub async fn reencrypt_secrets(self) -> Result<Reencrypted, Failure> {
+    pub(crate) async fn reencrypt_secrets(self) -> Result<Reencrypted, Failure> {
         let with_timeout = |request: RequestBuilder| request.timeout(self.timeout() * REENCRYPT_TIMEOUTS);
         parse(self.call_idempotent(Method::POST, "/secret-keys/reencrypt", with_timeout).await?).await
     }

@@ -43,14 +43,14 @@ impl Source<'_> {
         }
     }
 
-    pub async fn page(&self, query: &Query) -> Result<Page, Failure> {
+    pub(crate) async fn page(&self, query: &Query) -> Result<Page, Failure> {
         match &self.via {
             Via::Replica(store) => listing::page(store, query).await,
             Via::Rest(rest) => rest.read_page(query, self.client.timeout()).await,
         }
     }
 
-    pub async fn job_ids(&self, prefix: &JobIdPrefix) -> Result<Vec<JobId>, Failure> {
+    pub(crate) async fn job_ids(&self, prefix: &JobIdPrefix) -> Result<Vec<JobId>, Failure> {
         let failed = |error| Failure::unavailable(format!("failed to look up the prefix {prefix}: {error}"));
         match &self.via {
             Via::Replica(_) => prefix.find(&self.client.kv()?).await.map_err(failed),
@@ -61,7 +61,7 @@ impl Source<'_> {
 
 impl<'a> Client<'a> {
     /// Reads the records of a scope.
-    pub async fn load(self, scope: Scope) -> Result<View, Failure> {
+    pub(crate) async fn load(self, scope: Scope) -> Result<View, Failure> {
         self.read(async |source| source.view(&scope).await).await
     }
 
@@ -71,14 +71,14 @@ impl<'a> Client<'a> {
     }
 
     /// Reads live work, the nodes and the records of `extra`.
-    pub async fn load_live(self, extra: Scope) -> Result<Live, Failure> {
+    pub(crate) async fn load_live(self, extra: Scope) -> Result<Live, Failure> {
         let (view, totals) = self.read(async |source| source.live(&extra).await).await?;
         Live::new(view, &totals)
     }
 
     /// Returns what to do about a frozen cluster, which explains why no node is registered. `None` if it is not frozen, or
     /// if that cannot be read.
-    pub async fn freeze_advice(self) -> Option<String> {
+    pub(crate) async fn freeze_advice(self) -> Option<String> {
         let view = self.load(Scope::default().and_all::<FrozenKey>()).await.ok()?;
         records::frozen::refuse_if_frozen(&view).err().map(|frozen| frozen.text)
     }
@@ -119,7 +119,7 @@ impl<'a> Client<'a> {
 
 /// Names each unreadable record of the view on stderr, so that a list does not omit it silently. A list that is
 /// watched names it only once.
-pub fn warn_unreadable(view: &View) {
+pub(crate) fn warn_unreadable(view: &View) {
     static NAMED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     for record in records::invariants::unreadable(view) {
         if NAMED.lock().is_ok_and(|mut named| !named.insert(record.key.clone())) {
@@ -130,12 +130,12 @@ pub fn warn_unreadable(view: &View) {
 }
 
 /// Formats the warning about one unreadable record.
-pub fn unreadable_warning(record: &records::Violation) -> String {
+pub(crate) fn unreadable_warning(record: &records::Violation) -> String {
     format!("warning: cannot read {}: {}", show::plain(&record.key), show::plain(&record.text))
 }
 
 /// Live work, and the number of runs and jobs.
-pub struct Live {
+pub(crate) struct Live {
     /// The view of [`live::load`]. It does not have finished runs and jobs.
     pub view: View,
     pub runs: u64,
@@ -145,7 +145,7 @@ pub struct Live {
 }
 
 impl Live {
-    pub fn new(view: View, &Totals { runs, jobs, .. }: &Totals) -> Result<Self, Failure> {
+    pub(crate) fn new(view: View, &Totals { runs, jobs, .. }: &Totals) -> Result<Self, Failure> {
         let in_progress =
             view.all::<RunKey>()?.iter().filter(|(_, run)| run.phase != Phase::Completed).count();
         let alive = view.all::<JobKey>()?.iter().filter(|(_, job)| !job.state.is_terminal()).count();
@@ -154,12 +154,12 @@ impl Live {
 }
 
 /// Reads a scope from one replica.
-pub async fn load_from(store: &impl Reader<Error = Failure>, scope: Scope) -> Result<View, Failure> {
+pub(crate) async fn load_from(store: &impl Reader<Error = Failure>, scope: Scope) -> Result<View, Failure> {
     load_at(store, scope, 0).await
 }
 
 /// Reads a scope from one replica as it was at `revision`; 0 means the newest.
-pub async fn load_at(
+pub(crate) async fn load_at(
     store: &impl Reader<Error = Failure>,
     scope: Scope,
     revision: Revision,

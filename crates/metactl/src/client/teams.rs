@@ -46,23 +46,28 @@ impl Client<'_> {
     }
 
     /// Returns the teams.
-    pub async fn teams(self) -> Result<TeamList, Failure> {
+    pub(crate) async fn teams(self) -> Result<TeamList, Failure> {
         self.read_for_teams("/teams").await
     }
 
     /// Creates the team with a valid name, or changes whether it is private.
-    pub async fn put_team(self, name: &str, private: Option<bool>) -> Result<(), Failure> {
+    pub(crate) async fn put_team(self, name: &str, private: Option<bool>) -> Result<(), Failure> {
         let query = private.map(|private| format!("?private={private}")).unwrap_or_default();
         self.call_for_teams(Method::PUT, &format!("/teams/{name}{query}"), None, HISTORY_TIME).await.map(drop)
     }
 
     /// Deletes the team with a valid name.
-    pub async fn delete_team(self, name: &str) -> Result<(), Failure> {
+    pub(crate) async fn delete_team(self, name: &str) -> Result<(), Failure> {
         self.call_for_teams(Method::DELETE, &format!("/teams/{name}"), None, HISTORY_TIME).await.map(drop)
     }
 
     /// Gives a member a role in a team, or without one removes the member.
-    pub async fn set_member(self, team: &str, member: &str, role: Option<UserRole>) -> Result<(), Failure> {
+    pub(crate) async fn set_member(
+        self,
+        team: &str,
+        member: &str,
+        role: Option<UserRole>,
+    ) -> Result<(), Failure> {
         let path = format!("/teams/{team}/members/{}", encode_segment(member));
         match role {
             Some(role) => self.change_for_teams(Method::PUT, &format!("{path}?role={role}")).await,
@@ -71,29 +76,34 @@ impl Client<'_> {
     }
 
     /// Hands everything that a user or `team:NAME` owns to a team.
-    pub async fn transfer(self, team: &str, from: &str) -> Result<Transferred, Failure> {
+    pub(crate) async fn transfer(self, team: &str, from: &str) -> Result<Transferred, Failure> {
         let path = format!("/teams/{team}/transfer?from={}", encode_value(from));
         parse(self.call_for_teams(Method::POST, &path, None, HISTORY_TIME).await?).await
     }
 
     /// Returns the provider and the rules.
-    pub async fn sso_settings(self) -> Result<SsoSettings, Failure> {
+    pub(crate) async fn sso_settings(self) -> Result<SsoSettings, Failure> {
         self.read_for_teams("/sso").await
     }
 
     /// Sets the provider, or without settings removes it.
-    pub async fn set_provider(self, settings: Option<&ProviderSettings>) -> Result<(), Failure> {
+    pub(crate) async fn set_provider(self, settings: Option<&ProviderSettings>) -> Result<(), Failure> {
         self.put_or_delete("/sso/provider", settings).await
     }
 
     /// Sets a user's rule. With `inherit`, the name may be that of a former user.
-    pub async fn set_rule(self, user: &str, settings: &RuleSettings, inherit: bool) -> Result<(), Failure> {
+    pub(crate) async fn set_rule(
+        self,
+        user: &str,
+        settings: &RuleSettings,
+        inherit: bool,
+    ) -> Result<(), Failure> {
         let query = if inherit { "?inherit=true" } else { "" };
         self.put_or_delete(&format!("/sso/rules/{}{query}", encode_segment(user)), Some(settings)).await
     }
 
     /// Deletes a user's rule, which ends the user's sessions.
-    pub async fn delete_rule(self, user: &str) -> Result<(), Failure> {
+    pub(crate) async fn delete_rule(self, user: &str) -> Result<(), Failure> {
         self.put_or_delete(&format!("/sso/rules/{}", encode_segment(user)), None::<&RuleSettings>).await
     }
 
@@ -103,12 +113,12 @@ impl Client<'_> {
     }
 
     /// Returns the sessions.
-    pub async fn sessions(self) -> Result<Sessions, Failure> {
+    pub(crate) async fn sessions(self) -> Result<Sessions, Failure> {
         self.read_for_teams("/sso/sessions").await
     }
 
     /// Ends all sessions of a user.
-    pub async fn revoke_sessions(self, user: &str) -> Result<(), Failure> {
+    pub(crate) async fn revoke_sessions(self, user: &str) -> Result<(), Failure> {
         self.change_for_teams(Method::DELETE, &format!("/sso/sessions/{}", encode_segment(user))).await
     }
 
@@ -119,18 +129,18 @@ impl Client<'_> {
     }
 
     /// Returns the people who have signed in.
-    pub async fn people(self) -> Result<People, Failure> {
+    pub(crate) async fn people(self) -> Result<People, Failure> {
         parse(self.call_for_people(Method::GET, "").await?).await
     }
 
     /// Lets a person share a name with other credentials.
-    pub async fn link_person(self, user: &str, subject: Option<&str>) -> Result<(), Failure> {
+    pub(crate) async fn link_person(self, user: &str, subject: Option<&str>) -> Result<(), Failure> {
         let query = subject.map(|subject| format!("?subject={}", encode_value(subject))).unwrap_or_default();
         self.call_for_people(Method::PUT, &format!("/{}{query}", encode_segment(user))).await.map(drop)
     }
 
     /// Unties a name from its account.
-    pub async fn forget_person(self, user: &str) -> Result<(), Failure> {
+    pub(crate) async fn forget_person(self, user: &str) -> Result<(), Failure> {
         self.call_for_people(Method::DELETE, &format!("/{}", encode_segment(user))).await.map(drop)
     }
 
@@ -148,22 +158,22 @@ impl Client<'_> {
     }
 
     /// Starts a login at the provider.
-    pub async fn start_login(self, request: &LoginRequest) -> Result<LoginStarted, Failure> {
+    pub(crate) async fn start_login(self, request: &LoginRequest) -> Result<LoginStarted, Failure> {
         self.log_in("start", request).await
     }
 
     /// Finishes a login, or in the device flow asks whether the user has approved it.
-    pub async fn finish_login(self, proof: &LoginProof) -> Result<LoginProgress, Failure> {
+    pub(crate) async fn finish_login(self, proof: &LoginProof) -> Result<LoginProgress, Failure> {
         self.log_in("finish", proof).await
     }
 
     /// Exchanges the signed token of a CI system.
-    pub async fn exchange(self, request: &Exchange) -> Result<SessionToken, Failure> {
+    pub(crate) async fn exchange(self, request: &Exchange) -> Result<SessionToken, Failure> {
         self.log_in("exchange", request).await
     }
 
     /// Ends the session that this client has.
-    pub async fn log_out(self) -> Result<(), Failure> {
+    pub(crate) async fn log_out(self) -> Result<(), Failure> {
         self.call(Method::POST, "/sso/logout").await.map(drop)
     }
 }

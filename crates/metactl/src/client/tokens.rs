@@ -17,7 +17,7 @@ use crate::{
 /// A token without its secret.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct TokenSummary {
+pub(crate) struct TokenSummary {
     pub name: String,
     pub id: String,
     pub role: UserRole,
@@ -30,20 +30,20 @@ pub struct TokenSummary {
 
 impl Client<'_> {
     /// Stores the hash of a new token.
-    pub async fn create_token(self, request: &NewToken) -> Result<(), Failure> {
+    pub(crate) async fn create_token(self, request: &NewToken) -> Result<(), Failure> {
         self.commit(&tokens::scope_of(&request.name), "token list", |view| tokens::create(view, request))
             .await
             .map(drop)
     }
 
     /// Fails if a new credential of this name would get the objects or the rights of a former user.
-    pub async fn check_inheritance(self, name: &str, now_ms: u64) -> Result<(), Failure> {
+    pub(crate) async fn check_inheritance(self, name: &str, now_ms: u64) -> Result<(), Failure> {
         let checked = inheritance::check(&self.kv()?, name, now_ms).await;
         checked.map_err(|failure| Failure::of_plan(failure, "token list"))
     }
 
     /// Keeps people from signing in under the names of these certificates.
-    pub async fn reserve_certificate_names(self, names: &[String]) -> Result<(), Failure> {
+    pub(crate) async fn reserve_certificate_names(self, names: &[String]) -> Result<(), Failure> {
         let kv = self.kv()?;
         for name in names.iter().filter(|name| *name != FIRST_ADMIN) {
             let reserve =
@@ -55,7 +55,7 @@ impl Client<'_> {
     }
 
     /// Returns every token.
-    pub async fn tokens(self) -> Result<Vec<TokenSummary>, Failure> {
+    pub(crate) async fn tokens(self) -> Result<Vec<TokenSummary>, Failure> {
         let (view, now_ms) = (self.load_to_list(tokens::scope()).await?, show::now_ms());
         let summaries = tokens::list(&view)?.into_iter().map(|(key, token)| TokenSummary {
             name: token.name.clone(),
@@ -70,7 +70,7 @@ impl Client<'_> {
     }
 
     /// Revokes a user's tokens, or only the one with `id`. Returns their ids.
-    pub async fn revoke_tokens(self, name: &str, id: Option<&str>) -> Result<Vec<String>, Failure> {
+    pub(crate) async fn revoke_tokens(self, name: &str, id: Option<&str>) -> Result<Vec<String>, Failure> {
         tokens::check_user_name(name)?;
         let planner = |view: &View| tokens::revoke(view, name, id);
         // Decided before the write: after a lost response, the planner finds the tokens already deleted.

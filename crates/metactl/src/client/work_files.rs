@@ -16,7 +16,7 @@ use crate::exit::{CONFLICT, Failure};
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The working directory of one attempt.
-pub struct WorkDir {
+pub(crate) struct WorkDir {
     dispatchers: Dispatchers,
     timeout: Duration,
     job: JobId,
@@ -27,13 +27,13 @@ pub struct WorkDir {
 }
 
 impl WorkDir {
-    pub async fn new(client: Client<'_>, job: JobId, attempt: Option<u32>) -> Result<Self, Failure> {
+    pub(crate) async fn new(client: Client<'_>, job: JobId, attempt: Option<u32>) -> Result<Self, Failure> {
         let dispatchers = client.dispatchers().await?;
         Ok(Self { dispatchers, timeout: client.timeout(), job, attempt, is_trimmed: false })
     }
 
     /// Returns all entries of a directory in order, or the entry of any other path.
-    pub async fn list(&mut self, path: &WorkPath) -> Result<WorkFiles, Failure> {
+    pub(crate) async fn list(&mut self, path: &WorkPath) -> Result<WorkFiles, Failure> {
         let mut files = self.page(path, "0").await?;
         while let Some(cursor) = files.next.take() {
             let page = self.page(path, &cursor).await?;
@@ -55,7 +55,7 @@ impl WorkDir {
     }
 
     /// Writes a file to `to`. After a failure, `to` may have a part of it.
-    pub async fn download(
+    pub(crate) async fn download(
         &self,
         path: &WorkPath,
         is_masked: bool,

@@ -16,13 +16,13 @@ const EXAMPLES: &str = "Example:
 /// Print a shell completion script.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Completion {
+pub(crate) struct Completion {
     /// Shell to generate the script for.
     shell: Shell,
 }
 
 impl Completion {
-    pub fn run(self) -> CommandResult {
+    pub(crate) fn run(self) -> CommandResult {
         let mut script = Vec::new();
         generate(self.shell, &mut Cli::command(), "metactl", &mut script);
         std::io::stdout().write_all(&script)?;

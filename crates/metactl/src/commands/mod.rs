@@ -1,23 +1,23 @@
 //! Dispatches to the commands. Each has a module with its flags, its examples and its implementation.
 
-pub mod access;
-pub mod backup;
-pub mod cluster;
-pub mod completion;
-pub mod doctor;
+pub(crate) mod access;
+pub(crate) mod backup;
+pub(crate) mod cluster;
+pub(crate) mod completion;
+pub(crate) mod doctor;
 #[cfg(test)]
 mod documented;
-pub mod jobs;
-pub mod kv;
-pub mod maintenance;
-pub mod node;
-pub mod packages;
+pub(crate) mod jobs;
+pub(crate) mod kv;
+pub(crate) mod maintenance;
+pub(crate) mod node;
+pub(crate) mod packages;
 mod target;
 mod tree;
 
 use self::jobs::{outage, schedule};
 use self::maintenance::snapshot;
-pub use self::tree::{Cli, Command};
+pub(crate) use self::tree::{Cli, Command};
 use crate::{
     cli::Globals,
     exit::{CommandResult, Failure, UNAVAILABLE},
@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// Runs a command.
-pub async fn run(Cli { flags, command, effect, in_outage }: Cli) -> CommandResult {
+pub(crate) async fn run(Cli { flags, command, effect, in_outage }: Cli) -> CommandResult {
     if !needs_cluster(&command) {
         // A restore acts on its cluster directory, and checks that the user has not named another cluster.
         let is_restore =
@@ -90,7 +90,7 @@ fn listed_dispatchers(globals: &Globals) -> Vec<String> {
 }
 
 /// True for the commands that read or write backups.
-pub fn blocks_on_storage(command: &Command) -> bool {
+pub(crate) fn blocks_on_storage(command: &Command) -> bool {
     matches!(command, Command::Backup(_) | Command::Cluster(cluster::Cluster::Restore(_)))
 }
 

@@ -34,14 +34,14 @@ const READ_ONLY_COMMANDS: [&str; 5] =
 
 /// What a command does to its cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Effect {
+pub(crate) enum Effect {
     Reads,
     #[default]
     MayChange,
 }
 
 impl Effect {
-    pub fn of(matches: &ArgMatches) -> Self {
+    pub(crate) fn of(matches: &ArgMatches) -> Self {
         let path = std::iter::successors(matches.subcommand(), |(_, matches)| matches.subcommand());
         let words: Vec<_> = path.map(|(name, _)| name).collect();
         let only_reads = words.last().is_some_and(|verb| READ_ONLY.contains(verb))
@@ -51,7 +51,7 @@ impl Effect {
 }
 
 /// Prints one line to stderr. Call it before the first request, so that the user can still interrupt the command.
-pub fn announce(effect: Effect, globals: &Globals) {
+pub(crate) fn announce(effect: Effect, globals: &Globals) {
     let Some(context) = globals.implied_context.as_ref().filter(|_| effect == Effect::MayChange) else {
         return;
     };

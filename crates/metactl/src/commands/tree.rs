@@ -32,7 +32,7 @@ Commands for jobs, packages, secrets, quotas and teams need only a dispatcher, a
 /// Manage a Metastore cluster: its runs, jobs, packages, keys and members.
 #[derive(Debug, Parser)]
 #[command(name = "metactl", version = env!("METASTORE_VERSION"), after_help = EXIT_CODES, disable_help_subcommand = true)]
-pub struct Cli {
+pub(crate) struct Cli {
     /// The flags that every command accepts.
     #[command(flatten)]
     pub flags: GlobalFlags,
@@ -49,7 +49,7 @@ pub struct Cli {
 
 impl Cli {
     /// Parses a command line, and notes which values came from the environment.
-    pub fn read(args: Vec<OsString>) -> Result<Self, clap::Error> {
+    pub(crate) fn read(args: Vec<OsString>) -> Result<Self, clap::Error> {
         let mut command = help::shorten(Self::command());
         let matches = match command.try_get_matches_from_mut(&args) {
             Ok(matches) => matches,
@@ -82,7 +82,7 @@ impl Cli {
 /// The top-level commands. Their help is the doc comment of each variant's type, and `help::groups` orders them.
 #[derive(Debug, Subcommand)]
 #[allow(missing_docs)]
-pub enum Command {
+pub(crate) enum Command {
     Put(put::Put),
     Get(get::Get),
     Del(del::Del),

@@ -37,20 +37,20 @@ process_kit::config! {
 }
 
 /// Returns where the default context is stored, whether it exists or not.
-pub fn default_location() -> Option<PathBuf> {
+pub(crate) fn default_location() -> Option<PathBuf> {
     let directory = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     let config = directory("XDG_CONFIG_HOME").or_else(|| Some(directory("HOME")?.join(".config")))?;
     Some(config.join("metastore/context.toml"))
 }
 
 /// Returns the path of the default context, if that file exists.
-pub fn default_path() -> Option<PathBuf> {
+pub(crate) fn default_path() -> Option<PathBuf> {
     // A dangling link counts, so that it is reported.
     default_location().filter(|path| path.symlink_metadata().is_ok())
 }
 
 /// Links the default context to `context`, unless there is one. Returns whether it now is that file.
-pub fn adopt_as_default(context: &Path) -> bool {
+pub(crate) fn adopt_as_default(context: &Path) -> bool {
     let Some(link) = default_location() else { return false };
     let _ = link.parent().map(std::fs::create_dir_all);
     let _ = std::os::unix::fs::symlink(context, &link);
@@ -58,7 +58,7 @@ pub fn adopt_as_default(context: &Path) -> bool {
 }
 
 /// Reads and validates the file. No error quotes a secret.
-pub fn read(path: &Path) -> Result<Context, Failure> {
+pub(crate) fn read(path: &Path) -> Result<Context, Failure> {
     let sources = Sources { file: Some(path.to_owned()), env_prefix: "METACTL_", ..Sources::default() };
     let context = load::<Context>(&sources).map(|loaded| loaded.config).map_err(|error| {
         Failure::usage(match error {
@@ -85,7 +85,7 @@ pub fn read(path: &Path) -> Result<Context, Failure> {
 }
 
 /// Resolves a path of the context file `context`, relative to that file or to the file that it links to.
-pub fn resolve(context: &Path, key: &str, value: Option<&String>) -> Result<Option<PathBuf>, Failure> {
+pub(crate) fn resolve(context: &Path, key: &str, value: Option<&String>) -> Result<Option<PathBuf>, Failure> {
     let Some(value) = value else { return Ok(None) };
     let path = match value.starts_with(['~', '$']) {
         true => expand_path(value)

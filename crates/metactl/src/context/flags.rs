@@ -18,7 +18,7 @@ const GLOBAL: &str = "Global options";
 
 /// Flags of every command. Their ids differ from those of the commands' own arguments, which would replace them.
 #[derive(Debug, clap::Args)]
-pub struct GlobalFlags {
+pub(crate) struct GlobalFlags {
     /// Context file with the addresses, the CA and a credential; '' for none [default: ~/.config/metastore/context.toml]
     #[arg(long = "context", global = true, env = "METACTL_CONTEXT", value_name = "FILE", value_parser = path, help_heading = CONNECTION)]
     context_file: Option<PathBuf>,
@@ -67,7 +67,7 @@ pub struct GlobalFlags {
 
 impl GlobalFlags {
     /// Notes which values came from the environment.
-    pub fn note_sources(&mut self, matches: &ArgMatches) {
+    pub(crate) fn note_sources(&mut self, matches: &ArgMatches) {
         let layer = |id| match matches.value_source(id) {
             Some(ValueSource::CommandLine) => Layer::Flag,
             Some(ValueSource::EnvVariable) => Layer::Variable,
@@ -77,12 +77,12 @@ impl GlobalFlags {
     }
 
     /// Returns the settings for a command that contacts no cluster. Reads no file.
-    pub fn offline(&self) -> Globals {
+    pub(crate) fn offline(&self) -> Globals {
         Globals::offline(self.output, self.command_timeout)
     }
 
     /// Combines the flags with the context, and loads the credentials.
-    pub fn resolve(self) -> Result<Globals, Failure> {
+    pub(crate) fn resolve(self) -> Result<Globals, Failure> {
         let (base, [endpoints_layer, dispatchers_layer, user_layer, password_layer, team_layer]) =
             (self.offline(), self.layers);
         let mut settings = Settings {
@@ -110,7 +110,7 @@ impl GlobalFlags {
     }
 
     /// Whether a flag or a variable selects a cluster, in place of the default context.
-    pub fn names_a_cluster(&self) -> bool {
+    pub(crate) fn names_a_cluster(&self) -> bool {
         let has_context = self.context_file.as_ref().is_some_and(|path| !path.as_os_str().is_empty());
         has_context || self.endpoints.iter().chain(&self.dispatcher_urls).any(|address| !address.is_empty())
     }

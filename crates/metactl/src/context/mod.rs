@@ -4,17 +4,17 @@
 //! that was given elsewhere is one of its own, so that its credentials never reach another cluster by accident.
 
 mod file;
-pub mod flags;
-pub mod portable;
+pub(crate) mod flags;
+pub(crate) mod portable;
 mod secrets;
-pub mod sessions;
+pub(crate) mod sessions;
 
 use std::path::{Path, PathBuf};
 
 use meta_client::etcd::Login;
 
-pub use self::file::{adopt_as_default, default_location};
-pub use self::secrets::bearer;
+pub(crate) use self::file::{adopt_as_default, default_location};
+pub(crate) use self::secrets::bearer;
 use self::{file::Context, secrets::Secret};
 use crate::{
     address::{dispatcher_url, is_tls, list_item, protects_token, store_endpoint, with_tls, without_scheme},
@@ -27,7 +27,7 @@ const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 
 /// Where an address was given, in ascending order of precedence.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Layer {
+pub(crate) enum Layer {
     /// In the context, or nowhere.
     #[default]
     Context,
@@ -39,7 +39,7 @@ pub enum Layer {
 
 /// The connection settings of one cluster, from flags and variables.
 #[derive(Default)]
-pub struct Settings {
+pub(crate) struct Settings {
     /// What follows `--` in the names of these flags: nothing, or `from-`.
     pub flag_prefix: &'static str,
     /// The context file. `None` selects the default context, and an empty path no context.
@@ -75,7 +75,13 @@ pub struct Settings {
 impl Settings {
     /// Sets the store user from `NAME` or `NAME:PASSWORD`. A password in `user` overrides `file` only if `user_wins`;
     /// `variable` names the last resort.
-    pub fn set_user(&mut self, user: Option<&str>, user_wins: bool, file: Option<PathBuf>, variable: &str) {
+    pub(crate) fn set_user(
+        &mut self,
+        user: Option<&str>,
+        user_wins: bool,
+        file: Option<PathBuf>,
+        variable: &str,
+    ) {
         let user = user.map(|user| user.trim_start_matches('\u{FEFF}')).filter(|user| !user.is_empty());
         let login = user.and_then(Login::parse);
         self.user =
@@ -86,7 +92,7 @@ impl Settings {
     }
 
     /// Sets the token from `file`, or else from the variables.
-    pub fn set_token(&mut self, file: Option<PathBuf>) {
+    pub(crate) fn set_token(&mut self, file: Option<PathBuf>) {
         let named = || std::env::var_os("METACTL_TOKEN_FILE").filter(|path| !path.is_empty());
         self.token = (file.map(Secret::File))
             .or_else(|| secret_variable("METACTL_TOKEN"))
@@ -94,7 +100,7 @@ impl Settings {
     }
 
     /// Reads the context and the files that it names, and returns `base` with the resulting addresses and credentials.
-    pub fn resolve(mut self, base: &Globals) -> Result<Globals, Failure> {
+    pub(crate) fn resolve(mut self, base: &Globals) -> Result<Globals, Failure> {
         self.dispatchers = self.dispatchers.iter().map(|item| list_item(item).to_owned()).collect();
         self.dispatchers.retain(|item| !item.is_empty());
         let mut globals = Globals::offline(base.output, base.command_timeout);

@@ -15,14 +15,14 @@ use crate::{
 };
 
 /// A context file that lacks only its last key, and does not have its name yet.
-pub struct PortableContext {
+pub(crate) struct PortableContext {
     path: PathBuf,
     file: NamedTempFile,
 }
 
 impl PortableContext {
     /// Writes the addresses and the CAs beside `path`. Call it before the token is created, so that a bad path wastes none.
-    pub fn prepare(path: &Path, dispatchers: &[String], tls: &Credentials) -> Result<Self, Failure> {
+    pub(crate) fn prepare(path: &Path, dispatchers: &[String], tls: &Credentials) -> Result<Self, Failure> {
         if path.symlink_metadata().is_ok() {
             return Err(Failure::new(CONFLICT, format!("{} already exists", path.display())));
         }
@@ -44,7 +44,7 @@ impl PortableContext {
     }
 
     /// Adds a key with its value, such as the token, and gives the file its name.
-    pub fn finish(self, last: Option<(&str, &str)>) -> Result<(), Failure> {
+    pub(crate) fn finish(self, last: Option<(&str, &str)>) -> Result<(), Failure> {
         let Self { path, mut file } = self;
         let failed = |error| Failure::of_file(&path, error);
         last.map_or(Ok(()), |(key, value)| writeln!(file, "{key} = {}", json!(value)))

@@ -15,7 +15,7 @@ use crate::exit::Failure;
 const LOOKS_RANDOM: usize = 20;
 
 /// Where a secret comes from.
-pub enum Secret {
+pub(crate) enum Secret {
     /// A variable, an argument or a key of the context.
     Given(String),
     /// A file.
@@ -24,7 +24,7 @@ pub enum Secret {
 
 impl Secret {
     /// Returns the secret. `what` names it in errors.
-    pub fn read(self, what: &str) -> Result<String, Failure> {
+    pub(crate) fn read(self, what: &str) -> Result<String, Failure> {
         let path = match self {
             Self::Given(secret) => return Ok(secret),
             Self::File(path) => path,
@@ -47,7 +47,7 @@ impl Secret {
 }
 
 /// Warns if the group or other users may read a file that holds a secret.
-pub fn warn_if_shared(path: &Path, what: &str) {
+pub(crate) fn warn_if_shared(path: &Path, what: &str) {
     let Ok(metadata) = path.metadata() else { return };
     let mode = metadata.permissions().mode() & 0o777;
     if metadata.is_file() && is_shared(mode, metadata.uid(), metadata.gid()) {
@@ -65,7 +65,7 @@ fn is_shared(mode: u32, owner: u32, group: u32) -> bool {
 }
 
 /// Returns the `Authorization` header for a token, which may have been copied with quotes or with `Bearer`.
-pub fn bearer(token: &str) -> Result<HeaderValue, Failure> {
+pub(crate) fn bearer(token: &str) -> Result<HeaderValue, Failure> {
     let token = text::unquote(token);
     let token = token.strip_prefix("Bearer ").map_or(token, str::trim_start);
     let is_word = !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());
@@ -78,7 +78,7 @@ pub fn bearer(token: &str) -> Result<HeaderValue, Failure> {
 }
 
 /// Prompts for a password if there is a terminal; fails with `otherwise` if not.
-pub fn prompt(user: &str, otherwise: &str) -> Result<String, Failure> {
+pub(crate) fn prompt(user: &str, otherwise: &str) -> Result<String, Failure> {
     if !(std::io::stdin().is_terminal() && std::io::stderr().is_terminal()) {
         return Err(Failure::usage(format!("the store user has no password: {otherwise}")));
     }

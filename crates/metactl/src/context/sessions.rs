@@ -21,7 +21,7 @@ fn directory() -> Result<PathBuf, Failure> {
 }
 
 /// Returns the token if one login covers all of these dispatchers.
-pub fn read(dispatchers: &[String]) -> Option<String> {
+pub(crate) fn read(dispatchers: &[String]) -> Option<String> {
     let directory = directory().ok()?;
     let of = |url: &String| {
         fs::read_to_string(directory.join(encode_segment(url))).ok().filter(|_| protects_token(url))
@@ -31,14 +31,14 @@ pub fn read(dispatchers: &[String]) -> Option<String> {
 }
 
 /// Creates the directory. Call it before the login, so that the user does not sign in for nothing.
-pub fn prepare() -> Result<PathBuf, Failure> {
+pub(crate) fn prepare() -> Result<PathBuf, Failure> {
     let directory = directory()?;
     let created = DirBuilder::new().recursive(true).mode(0o700).create(&directory);
     created.map_err(|error| Failure::of_file(&directory, error))?;
     Ok(directory)
 }
 
-pub fn write(dispatchers: &[String], token: &str) -> Result<(), Failure> {
+pub(crate) fn write(dispatchers: &[String], token: &str) -> Result<(), Failure> {
     let directory = prepare()?;
     for path in dispatchers.iter().map(|url| directory.join(encode_segment(url))) {
         let failed = |error| Failure::of_file(&path, error);
@@ -50,7 +50,7 @@ pub fn write(dispatchers: &[String], token: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-pub fn remove(dispatchers: &[String]) -> Result<(), Failure> {
+pub(crate) fn remove(dispatchers: &[String]) -> Result<(), Failure> {
     for url in dispatchers {
         let path = directory()?.join(encode_segment(url));
         match fs::remove_file(&path) {

@@ -13,7 +13,7 @@ use console::{Term, measure_text_width};
 const DEFAULT_WIDTH: usize = 100;
 
 /// Returns the width of the terminal. In `metactl --help | less`, only stderr is connected to it.
-pub fn width() -> usize {
+pub(crate) fn width() -> usize {
     let size = Term::stdout().size_checked().or_else(|| Term::stderr().size_checked());
     let width = match size {
         Some((_rows, columns)) => Some(usize::from(columns)),
@@ -23,7 +23,7 @@ pub fn width() -> usize {
 }
 
 /// Returns `root` with every help page laid out for `width` columns. It parses the same command lines.
-pub fn lay_out(root: Command, width: usize) -> Command {
+pub(crate) fn lay_out(root: Command, width: usize) -> Command {
     // clap wraps every line that is too long. It gets the same width, so it leaves the fitted lines as they are.
     let root = with_fitted_notes(shorten(root), width).term_width(width);
     groups::with_grouped_commands(root, width)
@@ -53,7 +53,7 @@ fn fill<'a>(words: impl IntoIterator<Item = &'a str>, width: usize) -> Vec<Strin
 
 /// Returns `root` with a short help in every subcommand, which names the global options without describing them.
 /// It parses the same command lines.
-pub fn shorten(root: Command) -> Command {
+pub(crate) fn shorten(root: Command) -> Command {
     let globals: Vec<Arg> = root.get_arguments().filter(|flag| flag.is_global_set()).cloned().collect();
     let header = root.get_styles().get_header();
     let mut template = format!(

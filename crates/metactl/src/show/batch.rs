@@ -9,7 +9,7 @@ thread_local! {
 }
 
 /// Runs `print`, and writes its lines and tables to stdout in one call.
-pub fn at_once<T, E: From<io::Error>>(print: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
+pub(crate) fn at_once<T, E: From<io::Error>>(print: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
     BATCH.set(Some(Vec::new()));
     let printed = print();
     io::stdout().lock().write_all(&BATCH.take().unwrap_or_default())?;

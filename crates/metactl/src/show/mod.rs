@@ -17,12 +17,12 @@ use std::io::{self, Write};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use meta_api::pb::{etcdserverpb as pb, mvccpb};
-pub use records::time::rfc3339 as time;
+pub(crate) use records::time::rfc3339 as time;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use self::style::Terminal;
-pub use self::{
+pub(crate) use self::{
     batch::at_once,
     progress::Progress,
     report::Report,
@@ -35,12 +35,12 @@ use crate::cli::Globals;
 use crate::exit::{CommandResult, OK};
 
 /// Prints a [`Table`] that has no optional columns.
-pub fn table(columns: &[&str], rows: &[Vec<String>]) -> io::Result<()> {
+pub(crate) fn table(columns: &[&str], rows: &[Vec<String>]) -> io::Result<()> {
     Table::new(columns, rows.to_vec()).print()
 }
 
 /// Prints `prefix`, `word` and `rest` as one line, with control characters escaped. On a terminal, `word` is coloured.
-pub fn toned_line(
+pub(crate) fn toned_line(
     prefix: impl Display,
     tone: Option<Tone>,
     word: impl Display,
@@ -53,12 +53,12 @@ pub fn toned_line(
 }
 
 /// Prints a line, with control characters escaped.
-pub fn line(text: impl Display) -> io::Result<()> {
+pub(crate) fn line(text: impl Display) -> io::Result<()> {
     batch::write(format!("{}\n", plain(&text.to_string())).as_bytes())
 }
 
 /// Prints the result of a command, as one line or as JSON.
-pub fn result(globals: &Globals, value: &impl Serialize, text: impl Display) -> CommandResult {
+pub(crate) fn result(globals: &Globals, value: &impl Serialize, text: impl Display) -> CommandResult {
     if globals.json() {
         json_line(value)?;
     } else {
@@ -68,7 +68,7 @@ pub fn result(globals: &Globals, value: &impl Serialize, text: impl Display) -> 
 }
 
 /// Prints the result of a command, as a table or as JSON.
-pub fn rows(
+pub(crate) fn rows(
     globals: &Globals,
     value: &impl Serialize,
     columns: &[&str],
@@ -83,12 +83,12 @@ pub fn rows(
 }
 
 /// Prints the confirmation of a change, as a line or as `{"done": ...}`.
-pub fn done(globals: &Globals, message: String) -> CommandResult {
+pub(crate) fn done(globals: &Globals, message: String) -> CommandResult {
     result(globals, &json!({ "done": message }), &message)
 }
 
 /// Prints one name per line, or a JSON object with the list in the field `of`.
-pub fn names(globals: &Globals, of: &str, names: &[String]) -> CommandResult {
+pub(crate) fn names(globals: &Globals, of: &str, names: &[String]) -> CommandResult {
     if globals.json() {
         json_line(&json!({ of: names }))?;
     } else {
@@ -98,23 +98,23 @@ pub fn names(globals: &Globals, of: &str, names: &[String]) -> CommandResult {
 }
 
 /// Prints one JSON value on one line.
-pub fn json_line(value: &impl Serialize) -> io::Result<()> {
+pub(crate) fn json_line(value: &impl Serialize) -> io::Result<()> {
     writeln!(io::stdout().lock(), "{}", json(value))
 }
 
 /// Converts a result to JSON.
-pub fn json(value: &impl Serialize) -> Value {
+pub(crate) fn json(value: &impl Serialize) -> Value {
     json!(value)
 }
 
 /// Returns the name that an enum value has in JSON.
-pub fn word(value: &impl Serialize) -> String {
+pub(crate) fn word(value: &impl Serialize) -> String {
     json(value).as_str().unwrap_or_default().to_owned()
 }
 
 /// A time in milliseconds since the Unix epoch, which JSON shows as RFC 3339.
 #[derive(Debug, Clone, Copy)]
-pub struct Timestamp(pub u64);
+pub(crate) struct Timestamp(pub u64);
 
 impl Serialize for Timestamp {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -123,19 +123,19 @@ impl Serialize for Timestamp {
 }
 
 /// Prints raw bytes and a newline.
-pub fn bytes_line(bytes: &[u8]) -> io::Result<()> {
+pub(crate) fn bytes_line(bytes: &[u8]) -> io::Result<()> {
     let mut out = io::stdout().lock();
     out.write_all(bytes)?;
     out.write_all(b"\n")
 }
 
 /// Encodes bytes as etcdctl's JSON output does.
-pub fn base64(bytes: &[u8]) -> String {
+pub(crate) fn base64(bytes: &[u8]) -> String {
     BASE64_STANDARD.encode(bytes)
 }
 
 /// Converts a response header to etcdctl's JSON format.
-pub fn header(header: Option<&pb::ResponseHeader>) -> Value {
+pub(crate) fn header(header: Option<&pb::ResponseHeader>) -> Value {
     header.map_or(Value::Null, |header| {
         json!({
             "cluster_id": header.cluster_id,
@@ -147,7 +147,7 @@ pub fn header(header: Option<&pb::ResponseHeader>) -> Value {
 }
 
 /// Converts a key-value pair to etcdctl's JSON format, which omits a lease of 0.
-pub fn key_value(kv: &mvccpb::KeyValue) -> Value {
+pub(crate) fn key_value(kv: &mvccpb::KeyValue) -> Value {
     let mut out = json!({
         "key": base64(&kv.key),
         "create_revision": kv.create_revision,

@@ -17,7 +17,7 @@ const BAR: &str = "[{bar:20}] {percent:>3}% {wide_msg}";
 const TICK_INTERVAL: Duration = Duration::from_millis(120);
 
 /// The progress of one operation. Dropping it clears the updating line.
-pub struct Progress {
+pub(crate) struct Progress {
     /// The updating line and its template, while one is shown.
     shown: Option<(ProgressBar, &'static str)>,
     /// The last status that was printed as a plain line.
@@ -27,17 +27,17 @@ pub struct Progress {
 
 impl Progress {
     /// Creates a reporter that has printed nothing yet.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { shown: None, printed: String::new(), is_live: io::stderr().is_terminal() && has_escapes() }
     }
 
     /// Whether stderr is a terminal that can update a line.
-    pub fn is_live(&self) -> bool {
+    pub(crate) fn is_live(&self) -> bool {
         self.is_live
     }
 
     /// Reports the current step. Without a terminal, it prints a line unless the step is unchanged.
-    pub fn status(&mut self, text: impl AsRef<str>) {
+    pub(crate) fn status(&mut self, text: impl AsRef<str>) {
         let text = one_line(text.as_ref());
         if self.is_live {
             self.bar(SPINNER).set_message(text);
@@ -48,12 +48,12 @@ impl Progress {
     }
 
     /// Reports that `done` of `total` bytes are transferred. Without a terminal, it prints nothing.
-    pub fn bytes(&mut self, label: impl AsRef<str>, done: u64, total: u64) {
+    pub(crate) fn bytes(&mut self, label: impl AsRef<str>, done: u64, total: u64) {
         self.fraction(format!("{} {} of {}", one_line(label.as_ref()), size(done), size(total)), done, total);
     }
 
     /// Like [`Self::bytes`], for a number of items.
-    pub fn count(&mut self, label: &str, done: u64, total: u64) {
+    pub(crate) fn count(&mut self, label: &str, done: u64, total: u64) {
         self.fraction(format!("{label}: {done} of {total}"), done, total);
     }
 
@@ -69,7 +69,7 @@ impl Progress {
     }
 
     /// Prints a line that stays above the updating line.
-    pub fn line(&self, text: impl AsRef<str>) {
+    pub(crate) fn line(&self, text: impl AsRef<str>) {
         // A closed stderr must not fail the operation.
         let print = || drop(writeln!(io::stderr().lock(), "{}", plain(text.as_ref())));
         match &self.shown {
@@ -79,7 +79,7 @@ impl Progress {
     }
 
     /// Removes the updating line, so that other output can follow.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         if let Some((bar, _)) = self.shown.take() {
             bar.finish_and_clear();
         }

@@ -12,7 +12,7 @@ use super::{
 
 /// A report that `--watch` can draw in place.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Report {
+pub(crate) struct Report {
     /// The first line.
     pub verdict: String,
     /// The colour of that line.

@@ -6,7 +6,7 @@ use console::{Style, Term};
 
 /// The properties of the terminal that stdout is connected to.
 #[derive(Debug, Clone, Copy)]
-pub struct Terminal {
+pub(crate) struct Terminal {
     /// The width in columns.
     pub width: usize,
     /// The height in lines.
@@ -17,7 +17,7 @@ pub struct Terminal {
 
 impl Terminal {
     /// Returns `None` if stdout is a pipe or a file. A terminal that reports no size has no limits.
-    pub fn of_stdout() -> Option<Self> {
+    pub(crate) fn of_stdout() -> Option<Self> {
         io::stdout().is_terminal().then(|| {
             let (height, width) = Term::stdout().size_checked().unwrap_or((u16::MAX, u16::MAX));
             let has_colour =
@@ -27,7 +27,7 @@ impl Terminal {
     }
 
     /// Colours `text`, if there is a tone and the terminal has colour.
-    pub fn paint(self, tone: Option<Tone>, text: &str) -> String {
+    pub(crate) fn paint(self, tone: Option<Tone>, text: &str) -> String {
         match tone {
             Some(tone) if self.has_colour => tone.style().force_styling(true).apply_to(text).to_string(),
             _ => text.to_owned(),
@@ -36,13 +36,13 @@ impl Terminal {
 }
 
 /// Whether `TERM` names a terminal that interprets escape sequences.
-pub fn has_escapes() -> bool {
+pub(crate) fn has_escapes() -> bool {
     std::env::var_os("TERM").is_some_and(|name| !name.is_empty() && name != "dumb")
 }
 
 /// The meaning that a colour conveys. The text always conveys it too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Tone {
+pub(crate) enum Tone {
     /// Working or successful: green.
     Good,
     /// In transition or impaired: yellow.
@@ -55,7 +55,7 @@ pub enum Tone {
 
 impl Tone {
     /// Returns the tone of a state of a job, run, package, node, replica or cluster.
-    pub fn of_state(state: &str) -> Option<Self> {
+    pub(crate) fn of_state(state: &str) -> Option<Self> {
         match state.to_ascii_lowercase().as_str() {
             "healthy" | "leader" | "running" | "finished" | "ready" | "present" | "alive" => Some(Self::Good),
             "degraded" | "restarting" | "cancelling" | "canceled" | "suspended" | "removing" | "cordoned"

@@ -30,7 +30,7 @@ const STATE_COLUMNS: [&str; 4] = ["STATE", "STATUS", "JOB-STATE", "HEALTH"];
 /// A table with upper-case column names. An empty cell is `-`, and numbers and flags contain no spaces, so that scripts
 /// can split the columns at whitespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Table {
+pub(crate) struct Table {
     /// The column names, then the rows.
     lines: Vec<Vec<String>>,
     optional: Vec<String>,
@@ -39,7 +39,7 @@ pub struct Table {
 
 impl Table {
     /// Creates a table. Each row has one cell per column.
-    pub fn new(columns: &[&str], rows: Vec<Vec<String>>) -> Self {
+    pub(crate) fn new(columns: &[&str], rows: Vec<Vec<String>>) -> Self {
         let cell = |text: String| if text.is_empty() { "-".to_owned() } else { one_line(&text) };
         let head = columns.iter().map(|column| column.to_uppercase()).collect();
         let rows = rows.into_iter().map(|row| row.into_iter().map(cell).collect());
@@ -47,25 +47,25 @@ impl Table {
     }
 
     /// Names the columns that a narrow terminal may omit, least important first.
-    pub fn optional(self, columns: &[&str]) -> Self {
+    pub(crate) fn optional(self, columns: &[&str]) -> Self {
         Self { optional: columns.iter().map(|column| column.to_uppercase()).collect(), ..self }
     }
 
     /// Adds a line that is printed to stderr after the table.
-    pub fn note(mut self, text: impl AsRef<str>) -> Self {
+    pub(crate) fn note(mut self, text: impl AsRef<str>) -> Self {
         self.notes.push(one_line(text.as_ref()));
         self
     }
 
     /// Prints the table to stdout, and its notes to stderr.
-    pub fn print(&self) -> io::Result<()> {
+    pub(crate) fn print(&self) -> io::Result<()> {
         super::batch::write(self.render().as_bytes())?;
         self.notes.iter().for_each(|note| eprintln!("{note}"));
         Ok(())
     }
 
     /// Lays out the table for stdout. Each line ends with a newline.
-    pub fn render(&self) -> String {
+    pub(crate) fn render(&self) -> String {
         self.layout(Terminal::of_stdout()).iter().map(|line| format!("{line}\n")).collect()
     }
 

@@ -4,7 +4,7 @@ use indicatif::BinaryBytes;
 
 /// Replaces control characters other than newlines with escapes such as `\u{1b}`, so that a terminal does not interpret
 /// them.
-pub fn plain(text: &str) -> String {
+pub(crate) fn plain(text: &str) -> String {
     let mut plain = String::with_capacity(text.len());
     for c in text.chars() {
         if c.is_control() && c != '\n' {
@@ -17,22 +17,22 @@ pub fn plain(text: &str) -> String {
 }
 
 /// Like [`plain`], but also replaces newlines and tabs with spaces.
-pub fn one_line(text: &str) -> String {
+pub(crate) fn one_line(text: &str) -> String {
     plain(&text.replace(['\n', '\t'], " "))
 }
 
 /// Returns this machine's time, or after `Client::sync_clock` the cluster's, in milliseconds since the epoch.
-pub fn now_ms() -> u64 {
+pub(crate) fn now_ms() -> u64 {
     cluster_clock::now_ms()
 }
 
 /// Formats the time since `at_ms` in whole seconds, as [`span`] does. A time in the future is `0s`.
-pub fn age(at_ms: u64) -> String {
+pub(crate) fn age(at_ms: u64) -> String {
     span(now_ms().saturating_sub(at_ms) / 1000 * 1000)
 }
 
 /// Formats a duration in at most two units and without spaces, such as `850ms`, `45s`, `3m12s` or `2d3h`.
-pub fn span(ms: u64) -> String {
+pub(crate) fn span(ms: u64) -> String {
     const UNITS: [(&str, u64); 4] = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000)];
     let Some(first) = UNITS.iter().position(|(_, unit)| ms >= *unit) else {
         return if ms == 0 { "0s".to_owned() } else { format!("{ms}ms") };
@@ -45,12 +45,12 @@ pub fn span(ms: u64) -> String {
 }
 
 /// Formats a size with a binary unit, such as `1.50 KiB`.
-pub fn size(bytes: u64) -> String {
+pub(crate) fn size(bytes: u64) -> String {
     BinaryBytes(bytes).to_string()
 }
 
 /// Quotes a word for a POSIX shell if it needs that, so that it can be copied into a command.
-pub fn quoted(word: &str) -> String {
+pub(crate) fn quoted(word: &str) -> String {
     if !word.is_empty() && word.chars().all(|c| c.is_alphanumeric() || "-_.,:/=+@%".contains(c)) {
         return word.to_owned();
     }

@@ -29,7 +29,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The output of a list at one time.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Frame {
+pub(crate) enum Frame {
     /// One line of JSON.
     Json(Value),
     /// One line of JSON that is already serialized.
@@ -61,7 +61,7 @@ impl Frame {
 /// The `--watch` flag.
 #[derive(Debug, Clone, Copy, Args)]
 #[group(skip)]
-pub struct Watch {
+pub(crate) struct Watch {
     /// Keep running, and show the list again when it changes.
     #[arg(short, long)]
     watch: bool,
@@ -70,7 +70,7 @@ pub struct Watch {
 impl Watch {
     /// Prints what `read` returns: once, or with `--watch` until the process is interrupted. A watch continues through
     /// an outage, but a failure of the first read ends it, so that a wrong address fails immediately.
-    pub async fn run(
+    pub(crate) async fn run(
         &self,
         globals: &Globals,
         mut read: impl AsyncFnMut() -> Result<Frame, Failure>,

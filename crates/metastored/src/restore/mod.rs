@@ -29,7 +29,7 @@ Then start the restored replicas, and start any others with empty data directori
 /// Create a replica's data directory from a snapshot
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLE)]
-pub struct RestoreArgs {
+pub(crate) struct RestoreArgs {
     /// Snapshot file from `metactl snapshot save` or `etcdctl snapshot save`, or the data directory of a stopped etcd
     file: PathBuf,
     /// Amount added to the snapshot's revision; the result must exceed every revision that clients have seen. 0 keeps
@@ -51,7 +51,7 @@ pub struct RestoreArgs {
 }
 
 /// Restores the snapshot, and prints a summary and the next steps.
-pub fn run(args: &RestoreArgs) -> anyhow::Result<()> {
+pub(crate) fn run(args: &RestoreArgs) -> anyhow::Result<()> {
     let Some(loaded) = args.boot.load::<ReplicaOptions>(|_| Ok(()))? else { return Ok(()) };
     let options = loaded.config;
     if args.etcd_wal_dir.is_some() && args.file.is_file() {

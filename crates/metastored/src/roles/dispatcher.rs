@@ -44,7 +44,7 @@ fn check(config: &DispatcherRole) -> anyhow::Result<()> {
 }
 
 /// Runs a dispatcher until it receives SIGTERM, SIGINT or SIGUSR2.
-pub async fn run(args: &BootArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(args: &BootArgs) -> anyhow::Result<()> {
     let check = |config: &DispatcherRole| {
         // A dispatcher that starts logs them.
         if args.check_config {

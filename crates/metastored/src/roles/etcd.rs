@@ -27,7 +27,7 @@ use self::settings::Settings;
 use super::replica;
 
 /// Runs a replica until it receives SIGTERM or SIGINT. `words` are the arguments after `metastored etcd`.
-pub async fn run(words: &[String]) -> anyhow::Result<()> {
+pub(crate) async fn run(words: &[String]) -> anyhow::Result<()> {
     let given = command_line::read(words)?;
     if given.switch("--help") {
         print!("{}", help());

@@ -25,7 +25,7 @@ fn check(config: &JobmasterRole) -> anyhow::Result<()> {
 }
 
 /// Runs a node until it receives SIGTERM, SIGINT or SIGUSR2.
-pub async fn run(args: &BootArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(args: &BootArgs) -> anyhow::Result<()> {
     let Some(config) = super::boot_with_jobs(args, check, |config| &mut config.jobmaster.host)? else {
         return Ok(());
     };

@@ -1,11 +1,11 @@
 //! Starts and stops the server roles. Each role has a module; this one holds the steps that they share.
 
-pub mod dispatcher;
-pub mod etcd;
-pub mod jobmaster;
-pub mod release;
-pub mod replica;
-pub mod standalone;
+pub(crate) mod dispatcher;
+pub(crate) mod etcd;
+pub(crate) mod jobmaster;
+pub(crate) mod release;
+pub(crate) mod replica;
+pub(crate) mod standalone;
 
 use std::fs;
 use std::io;

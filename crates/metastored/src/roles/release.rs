@@ -42,7 +42,7 @@ struct DeadProcess {
 }
 
 /// Releases the lease if a dead process holds one. Fails if a running process uses the directory.
-pub async fn run(role: &Leased) -> anyhow::Result<()> {
+pub(crate) async fn run(role: &Leased) -> anyhow::Result<()> {
     if let Some((name, directory)) = sibling::supervised() {
         return supervise(role, name, directory).await;
     }

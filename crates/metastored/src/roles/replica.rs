@@ -9,7 +9,7 @@ use crate::status::start_replica;
 
 /// Builds a replica's runtime, with one thread for every two CPUs. The steps of a write are sequential, so more threads
 /// mostly wake each other: on two CPUs that takes a quarter of all CPU time. Disk I/O has its own threads.
-pub fn runtime(cpus: usize) -> Builder {
+pub(crate) fn runtime(cpus: usize) -> Builder {
     match cpus / 2 {
         0 | 1 => Builder::new_current_thread(),
         threads => {
@@ -21,7 +21,7 @@ pub fn runtime(cpus: usize) -> Builder {
 }
 
 /// Runs a replica until it receives SIGTERM or SIGINT.
-pub async fn run(args: &BootArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(args: &BootArgs) -> anyhow::Result<()> {
     let Some(options) = boot::start(args, |options: &ReplicaOptions| Ok(options.check()?))? else {
         return Ok(());
     };
@@ -35,7 +35,7 @@ pub async fn run(args: &BootArgs) -> anyhow::Result<()> {
 }
 
 /// Serves until a signal; `ready` is called once clients are served and a leader is known.
-pub async fn serve(options: ReplicaOptions, ready: impl Fn(&Replica)) -> anyhow::Result<()> {
+pub(crate) async fn serve(options: ReplicaOptions, ready: impl Fn(&Replica)) -> anyhow::Result<()> {
     let shutdown = Shutdown::on_signals(GRACE)?;
     let replica = match start_replica(options, &shutdown).await {
         Err(StartError::Stopped) => return Ok(()),

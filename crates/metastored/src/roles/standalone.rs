@@ -126,7 +126,7 @@ impl StandaloneRole {
 }
 
 /// Runs all three roles until the process receives SIGTERM or SIGINT.
-pub async fn run(args: &BootArgs, ports: Ports) -> anyhow::Result<()> {
+pub(crate) async fn run(args: &BootArgs, ports: Ports) -> anyhow::Result<()> {
     let Some(config) = super::boot_with_jobs(args, StandaloneRole::check, |config| &mut config.host)? else {
         return Ok(());
     };

@@ -34,7 +34,10 @@ use self::local_kv::{LocalKv, as_one_request};
 use self::worker::Worker;
 
 /// Starts a replica that also serves the status routes.
-pub async fn start_replica(options: ReplicaOptions, shutdown: &Shutdown) -> Result<Replica, StartError> {
+pub(crate) async fn start_replica(
+    options: ReplicaOptions,
+    shutdown: &Shutdown,
+) -> Result<Replica, StartError> {
     let routes = StatusRoutes { started: OnceCell::new(), shutdown: shutdown.clone() };
     Replica::start(options, Some(Arc::new(routes)), shutdown).await
 }

@@ -5,8 +5,8 @@
 //! Under systemd, `ExecStopPost` does the same, in case it was killed too.
 //! docs/design/decisions/jobs.md#a-supervisor-releases-leases gives the reasons.
 
-pub mod parent;
-pub mod sibling;
+pub(crate) mod parent;
+pub(crate) mod sibling;
 
 use std::ffi::OsString;
 
@@ -14,7 +14,7 @@ use std::ffi::OsString;
 const SUPERVISED_ENV: &str = "METASTORE_SUPERVISED";
 
 /// Releases the lease of the dead server that had these arguments, and logs the outcome.
-pub type Release = fn(Vec<OsString>);
+pub(crate) type Release = fn(Vec<OsString>);
 
 fn is_supervised() -> bool {
     std::env::var_os(SUPERVISED_ENV).is_some_and(|value| !value.is_empty())

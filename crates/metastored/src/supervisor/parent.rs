@@ -15,12 +15,12 @@ use super::{Release, SUPERVISED_ENV, arguments, is_supervised};
 const SIGNAL_EXIT_BASE: i32 = 128;
 
 /// Returns true if this process is PID 1 and is about to serve.
-pub fn is_needed(boot: &BootArgs) -> bool {
+pub(crate) fn is_needed(boot: &BootArgs) -> bool {
     getpid() == Pid::INIT && !is_supervised() && !boot.check_config && !boot.print_config
 }
 
 /// Runs the server, releases its lease unless it stopped cleanly, and returns its exit code.
-pub fn run(release: Release) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(release: Release) -> anyhow::Result<ExitCode> {
     let status = Builder::new_current_thread().enable_io().build()?.block_on(run_server())?;
     let code = status.code().unwrap_or_else(|| SIGNAL_EXIT_BASE + status.signal().unwrap_or_default());
     let code = u8::try_from(code).unwrap_or(u8::MAX);

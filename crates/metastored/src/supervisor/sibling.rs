@@ -21,7 +21,7 @@ use tokio::task::JoinHandle;
 use super::{Release, arguments, is_supervised};
 
 /// The first argument of the supervisor process.
-pub const COMMAND: &str = "supervisor";
+pub(crate) const COMMAND: &str = "supervisor";
 /// Makes the process start the supervisor and exit, so that the supervisor is not a child of the server.
 const DETACH: &str = "--detach";
 /// Sent before an orderly exit, after which there is nothing to release.
@@ -33,7 +33,7 @@ const CONSEQUENCE: &str = "if this process is killed, failover takes node.lease"
 
 /// The server's handle on its supervisor. Dropping it makes the supervisor exit, except after a panic, in a restart, and
 /// after a failed start that leaves attempts running.
-pub struct Supervisor {
+pub(crate) struct Supervisor {
     socket: UnixStream,
     shutdown: Shutdown,
     work_dir: PathBuf,
@@ -42,7 +42,7 @@ pub struct Supervisor {
 
 impl Supervisor {
     /// Starts the supervisor, unless there is one. Call it before this process becomes a subreaper and would adopt it.
-    pub fn start(shutdown: &Shutdown, name: &str, work_dir: PathBuf) -> Option<Self> {
+    pub(crate) fn start(shutdown: &Shutdown, name: &str, work_dir: PathBuf) -> Option<Self> {
         if is_supervised() {
             return None;
         }
@@ -52,7 +52,7 @@ impl Supervisor {
     }
 
     /// Starts a supervisor that acts at once, for the server that this `metastored release` has the arguments of.
-    pub fn start_for_dead_server(name: &str, work_dir: &Path) -> io::Result<()> {
+    pub(crate) fn start_for_dead_server(name: &str, work_dir: &Path) -> io::Result<()> {
         detach(arguments().get(1..).unwrap_or_default(), name, work_dir).map(drop)
     }
 
@@ -90,7 +90,7 @@ fn detach(server: &[OsString], name: &str, work_dir: &Path) -> io::Result<UnixSt
 }
 
 /// Returns the name and the locked directory of the server, if this process is its supervisor.
-pub fn supervised() -> Option<(String, PathBuf)> {
+pub(crate) fn supervised() -> Option<(String, PathBuf)> {
     arguments().first().filter(|first| *first == COMMAND)?;
     Some((std::env::var(NAME_ENV).ok()?, std::env::var_os(DIRECTORY_ENV)?.into()))
 }
@@ -109,7 +109,7 @@ impl Drop for Supervisor {
 }
 
 /// Runs the supervisor process. `args` are those after [`COMMAND`].
-pub fn run(args: impl Iterator<Item = OsString>, release: Release) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(args: impl Iterator<Item = OsString>, release: Release) -> anyhow::Result<ExitCode> {
     match args.collect::<Vec<_>>().as_slice() {
         [detach, pid] if detach == DETACH => drop(command().arg(pid).spawn().context("failed to detach")?),
         [_pid] => {

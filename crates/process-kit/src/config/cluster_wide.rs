@@ -88,7 +88,7 @@ impl<T: ConfigValue + Amount> Rule<T> for ZeroOrLargest {
 }
 
 /// A type whose values are ordered by size.
-pub trait Amount {
+pub(crate) trait Amount {
     /// Returns the milliseconds or the bytes. Releases compare them with each other, so the unit must not change.
     fn amount(&self) -> u64;
 }

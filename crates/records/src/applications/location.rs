@@ -30,7 +30,7 @@ pub(super) struct Location {
 }
 
 impl Location {
-    pub fn of(job: &Job) -> Self {
+    pub(crate) fn of(job: &Job) -> Self {
         Self {
             node: job.placed.as_ref().map(|placed| placed.node.clone()),
             epoch: job.attempts.last().map_or(0, |last| last.epoch),
@@ -41,12 +41,12 @@ impl Location {
     }
 
     /// Locates the TaskManager or the standby JobManager with this number, unless its job has ended.
-    pub fn of_member(view: &View, application: &JobId, number: u32) -> Option<Self> {
+    pub(crate) fn of_member(view: &View, application: &JobId, number: u32) -> Option<Self> {
         let member = view.readable(&JobKey { job: TaskManager::job_id(application, number) }).ok()??;
         if member.state.is_terminal() { None } else { Some(Self::of(&member)) }
     }
 
-    pub fn is_on(&self, nodes: &BTreeSet<String>) -> bool {
+    pub(crate) fn is_on(&self, nodes: &BTreeSet<String>) -> bool {
         self.node.as_ref().is_some_and(|node| nodes.contains(node))
     }
 }
@@ -60,7 +60,7 @@ pub(super) struct ClosedNodes {
 }
 
 impl ClosedNodes {
-    pub fn of(view: &View) -> Result<Self, Rejection> {
+    pub(crate) fn of(view: &View) -> Result<Self, Rejection> {
         let mut closed = Self::default();
         for NodeDrainKey { node } in view.keys()? {
             if !nodes::is_cordoned(view, &node)? {

@@ -24,7 +24,7 @@ mod steps;
 mod task_managers;
 mod tracker;
 
-pub use crate::jobs::task_manager::MAX_TASK_MANAGERS;
+pub(crate) use crate::jobs::task_manager::MAX_TASK_MANAGERS;
 pub(crate) use graph_slots::FEWER_SLOTS;
 pub use graph_slots::grant_graph_slots;
 pub use location::move_scope;

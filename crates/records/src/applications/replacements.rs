@@ -70,7 +70,7 @@ pub(super) struct Processes<'a> {
 
 impl Processes<'_> {
     /// Returns the next change, if one is due.
-    pub fn decide(&self, closed: &ClosedNodes) -> Option<Replace> {
+    pub(crate) fn decide(&self, closed: &ClosedNodes) -> Option<Replace> {
         let Self { application, job_manager, members, .. } = *self;
         let surplus: Vec<u32> =
             application.leaving.iter().filter_map(|leaving| self.surplus_of(leaving, closed)).collect();

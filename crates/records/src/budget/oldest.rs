@@ -24,12 +24,12 @@ pub(super) struct Oldest {
 
 impl Oldest {
     /// Starts at the oldest job, and at the tokens of revision `tokens_from`.
-    pub fn new(tokens_from: Revision) -> Self {
+    pub(crate) fn new(tokens_from: Revision) -> Self {
         Self { tokens_from, from: Some(0), page: VecDeque::new() }
     }
 
     /// Returns the next candidates without removing them. The result is empty at the end.
-    pub async fn peek(&mut self, kv: &dyn Kv) -> Result<Vec<Candidate>, KvError> {
+    pub(crate) async fn peek(&mut self, kv: &dyn Kv) -> Result<Vec<Candidate>, KvError> {
         if let Some(from) = self.from.filter(|_| self.page.is_empty()) {
             self.refill(kv, from).await?;
         }
@@ -37,7 +37,7 @@ impl Oldest {
     }
 
     /// Removes the first `count` candidates.
-    pub fn advance(&mut self, count: usize) {
+    pub(crate) fn advance(&mut self, count: usize) {
         self.page.drain(..count);
     }
 

@@ -111,7 +111,7 @@ pub(super) enum Wait {
 }
 
 impl Wait {
-    pub fn until(self) -> Option<Moment> {
+    pub(crate) fn until(self) -> Option<Moment> {
         match self {
             Self::User | Self::Confirmation | Self::Adoption | Self::JobEnd => None,
             Self::Backoff { until } | Self::NextJobReady { until } => Some(until),
@@ -119,7 +119,7 @@ impl Wait {
         }
     }
 
-    pub fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::User => "a user's request",
             Self::Backoff { .. } => "the end of the backoff",
@@ -165,7 +165,7 @@ pub(super) enum Obstacle {
 }
 
 impl Obstacle {
-    pub fn describe(&self, deployment: &str, generation: u32) -> String {
+    pub(crate) fn describe(&self, deployment: &str, generation: u32) -> String {
         match self {
             Self::PackageRemoved(unit) => {
                 format!("package {unit} was removed by force: apply the deployment again")

@@ -25,7 +25,7 @@ pub(super) struct Draft<'a> {
 
 impl Draft<'_> {
     /// Returns the input of a decision.
-    pub fn situation(&self) -> Situation<'_> {
+    pub(crate) fn situation(&self) -> Situation<'_> {
         Situation {
             view: self.view,
             live: self.live,
@@ -36,37 +36,37 @@ impl Draft<'_> {
         }
     }
 
-    pub fn is_past(&self, moment: Moment) -> bool {
+    pub(crate) fn is_past(&self, moment: Moment) -> bool {
         self.situation().is_past(moment)
     }
 
     /// Asks for another step at this time, unless it has passed.
-    pub fn wake_at(&mut self, moment: Moment) {
+    pub(crate) fn wake_at(&mut self, moment: Moment) {
         if !self.is_past(moment) {
             self.due = Some(self.due.map_or(moment, |due| due.min(moment)));
         }
     }
 
-    pub fn info(&mut self, text: &str) {
+    pub(crate) fn info(&mut self, text: &str) {
         self.record.note(self.tick.now_ms, false, text);
     }
 
-    pub fn warn(&mut self, text: &str) {
+    pub(crate) fn warn(&mut self, text: &str) {
         self.record.note(self.tick.now_ms, true, text);
     }
 
-    pub fn update_generation(&mut self, number: u32, change: impl FnOnce(&mut Generation)) {
+    pub(crate) fn update_generation(&mut self, number: u32, change: impl FnOnce(&mut Generation)) {
         self.record.generations.iter_mut().find(|generation| generation.number == number).map(change);
     }
 
     /// Records a failure, and returns its text as it is kept.
-    pub fn note_failure(&mut self, reason: &str) -> String {
+    pub(crate) fn note_failure(&mut self, reason: &str) -> String {
         self.warn(reason);
         self.record.failure.insert(reason.chars().take(MAX_REASON_CHARS).collect()).clone()
     }
 
     /// Fails a generation that has not been healthy. If it is the desired one, `fallback` takes its place.
-    pub fn fail(&mut self, number: u32, reason: &str, fallback: Option<u32>) {
+    pub(crate) fn fail(&mut self, number: u32, reason: &str, fallback: Option<u32>) {
         let reason = self.note_failure(reason);
         if !self.record.is_pending(number) {
             return;
@@ -81,7 +81,7 @@ impl Draft<'_> {
 
     /// Keeps the settings of a generation that has become healthy, and withdraws those of one that has failed. That
     /// waits for the end of its job, because a checkpoint may still turn up that makes it healthy.
-    pub fn settle_policy(&mut self) {
+    pub(crate) fn settle_policy(&mut self) {
         let record = &mut self.record;
         let running = record.current.as_ref().map_or(0, |current| current.generation);
         let (stable, newest) = (record.stable, record.desired.max(running));

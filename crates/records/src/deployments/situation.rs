@@ -33,23 +33,23 @@ pub(super) struct Situation<'a> {
 }
 
 impl<'a> Situation<'a> {
-    pub fn is_past(&self, moment: Moment) -> bool {
+    pub(crate) fn is_past(&self, moment: Moment) -> bool {
         moment <= self.timers.now
     }
 
-    pub fn desired(&self) -> Result<&'a Generation, Rejection> {
+    pub(crate) fn desired(&self) -> Result<&'a Generation, Rejection> {
         let text = || format!("deployment {} lacks its generation {}", self.name, self.record.desired);
         self.record.generation(self.record.desired).ok_or_else(|| Rejection::new(Class::Unreadable, text()))
     }
 
     /// Returns the job that was started early, with its record.
-    pub fn next_job(&self) -> Result<Option<(NextJob, Stored<Job>)>, Rejection> {
+    pub(crate) fn next_job(&self) -> Result<Option<(NextJob, Stored<Job>)>, Rejection> {
         let Some(next) = self.record.next.clone() else { return Ok(None) };
         Ok(self.view.get(&JobKey::new(&next.job))?.map(|job| (next, job)))
     }
 
     /// True if the deployment would admit the same job now.
-    pub fn wants(&self, next: &NextJob, job: &Job) -> bool {
+    pub(crate) fn wants(&self, next: &NextJob, job: &Job) -> bool {
         let record = self.record;
         record.goal == Goal::Run
             && record.desired == next.generation
@@ -61,23 +61,23 @@ impl<'a> Situation<'a> {
     }
 
     /// Returns the job's stall, if its owner has found one. [`crate::progress::Judge`] defines when a job is stalled.
-    pub fn stall_of(&self, job: &Job) -> Option<Problem> {
+    pub(crate) fn stall_of(&self, job: &Job) -> Option<Problem> {
         job.problems().into_iter().find(|problem| problem.kind == ProblemKind::StalledCheckpoints)
     }
 
     /// True if a run has this trigger id, or has had it.
-    pub fn is_taken(&self, trigger: &TriggerId) -> Result<bool, Rejection> {
+    pub(crate) fn is_taken(&self, trigger: &TriggerId) -> Result<bool, Rejection> {
         let run = self.view.created_at(&RunKey::new(trigger))?;
         Ok(run.or(self.view.created_at(&RunTokenKey::new(trigger))?).is_some())
     }
 
-    pub fn membership(&self, adopted: bool) -> Membership {
+    pub(crate) fn membership(&self, adopted: bool) -> Membership {
         let (deployment, unconfirmed) = (self.name.to_owned(), self.record.unconfirmed.clone());
         Membership { deployment, adopted, unconfirmed, extra: Default::default() }
     }
 
     /// Returns the request for the next run of the desired generation.
-    pub fn admission(&self) -> Result<Admission, Rejection> {
+    pub(crate) fn admission(&self) -> Result<Admission, Rejection> {
         let generation = self.desired()?;
         let (trigger, id) = ids::next(self.name, self.record)?;
         let mut request = generation.run.admission(trigger, id, self.record.pin_holder(), self.tick);

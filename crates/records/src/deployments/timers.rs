@@ -31,10 +31,10 @@ pub(super) fn backoff_ms(failures: u32) -> u64 {
 pub(super) struct Moment(pub u64);
 
 impl Moment {
-    pub const PAST: Self = Self(0);
-    pub const NEVER: Self = Self(u64::MAX);
+    pub(crate) const PAST: Self = Self(0);
+    pub(crate) const NEVER: Self = Self(u64::MAX);
 
-    pub fn ms_since(self, earlier: Self) -> u64 {
+    pub(crate) fn ms_since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
 }
@@ -57,7 +57,7 @@ pub(super) struct Timers {
 
 impl Timers {
     /// Reads the timers of a deployment, whose current job is `job`.
-    pub fn of(record: &Deployment, job: Option<&Job>, tick: &Tick) -> Self {
+    pub(crate) fn of(record: &Deployment, job: Option<&Job>, tick: &Tick) -> Self {
         let now = Moment(tick.steady_ms.map_or(tick.now_ms, |steady_ms| steady_ms + ORIGIN_MS));
         let mut timers = Self { now, date_ms: tick.now_ms, starts: tick.steady_ms.map(|_| record.timers()) };
         for (date_ms, credit_ms) in timers.dates(record, job) {
@@ -67,7 +67,7 @@ impl Timers {
     }
 
     /// Returns when the event with this date was first seen. [`Self::dates`] must list it, unless it is of this step.
-    pub fn since(&self, date_ms: u64) -> Moment {
+    pub(crate) fn since(&self, date_ms: u64) -> Moment {
         match &self.starts {
             Some(starts) => starts.get(&date_ms).map_or(self.now, |start| Moment(*start)),
             None => Moment(date_ms),
@@ -75,7 +75,7 @@ impl Timers {
     }
 
     /// Returns the end of the delay before the next start or stop. Whatever its date, it has at most its longest length.
-    pub fn retry_at(&self, record: &Deployment, has_job: bool) -> Moment {
+    pub(crate) fn retry_at(&self, record: &Deployment, has_job: bool) -> Moment {
         let latest = self.now + if has_job { MAX_STOP_RETRY_MS } else { backoff_ms(record.failures) };
         let stored = self.starts.as_ref().and_then(|starts| starts.get(&record.retry_at_ms));
         match stored.map(|end| Moment(*end)) {
@@ -86,7 +86,7 @@ impl Timers {
     }
 
     /// Starts the timer of a date, unless it runs. Of the time that has passed since by the calendar, up to `credit_ms` count.
-    pub fn start(&mut self, date_ms: u64, credit_ms: u64) {
+    pub(crate) fn start(&mut self, date_ms: u64, credit_ms: u64) {
         let Some(starts) = &mut self.starts else { return };
         let new = self.now.0.saturating_sub(credit_ms.min(self.date_ms.saturating_sub(date_ms)));
         let start = starts.entry(date_ms).or_insert(new);
@@ -96,7 +96,7 @@ impl Timers {
     }
 
     /// Stores the timers that the record still needs after the step.
-    pub fn store(&mut self, record: &mut Deployment, job: Option<&Job>) {
+    pub(crate) fn store(&mut self, record: &mut Deployment, job: Option<&Job>) {
         if self.starts.is_none() {
             return;
         }

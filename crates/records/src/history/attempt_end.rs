@@ -8,16 +8,16 @@ use crate::record::{Attempt, Exit, ExitClass, Job, JobRole, JobState, Placed, er
 const MAX_TEXT_BYTES: usize = 300;
 
 impl AttemptEnd {
-    pub fn bare(outcome: AttemptOutcome) -> Self {
+    pub(crate) fn bare(outcome: AttemptOutcome) -> Self {
         Self { outcome, code: None, signal: None, text: String::new() }
     }
 
-    pub fn of_exit(outcome: AttemptOutcome, exit: &Exit) -> Self {
+    pub(crate) fn of_exit(outcome: AttemptOutcome, exit: &Exit) -> Self {
         Self { outcome, code: exit.code, signal: exit.signal, text: one_line(&key_line(exit)) }
     }
 
     /// Returns how `attempt` ended, or `None` if the record does not show that it has.
-    pub fn of(job: &Job, attempt: &Attempt) -> Option<Self> {
+    pub(crate) fn of(job: &Job, attempt: &Attempt) -> Option<Self> {
         if job.released_epoch == Some(attempt.epoch) {
             return Some(Self::of_release(job, attempt));
         }
@@ -66,7 +66,7 @@ impl AttemptEnd {
     }
 
     /// Describes the exit status and the text, such as `exit code 3: no such file`. Empty if there is neither.
-    pub fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         let Some(status) = exit_status(self.code, self.signal) else { return self.text.clone() };
         if self.text.is_empty() { status } else { format!("{status}: {}", self.text) }
     }

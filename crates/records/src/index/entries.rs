@@ -20,7 +20,7 @@ pub(crate) type Entries = BTreeMap<RawKey, LeaseId>;
 pub(crate) struct RawKey(pub String);
 
 impl RawKey {
-    pub fn of(key: &impl TypedKey) -> Self {
+    pub(crate) fn of(key: &impl TypedKey) -> Self {
         Self(key.encode())
     }
 }
@@ -47,7 +47,7 @@ pub(crate) enum Subject {
 
 impl Subject {
     /// Returns the record that `key` names or is an entry of.
-    pub fn of(key: &str) -> Option<Self> {
+    pub(crate) fn of(key: &str) -> Option<Self> {
         let job = (JobKey::decode(key).map(|key| key.job))
             .or_else(|| JobLiveKey::decode(key).map(|key| key.job))
             .or_else(|| JobAssignedKey::decode(key).map(|key| key.job))
@@ -58,14 +58,14 @@ impl Subject {
         job.map(Self::Job).or(run.map(Self::Run))
     }
 
-    pub fn record_key(&self) -> RawKey {
+    pub(crate) fn record_key(&self) -> RawKey {
         match self {
             Self::Job(job) => RawKey::of(&JobKey::new(job)),
             Self::Run(trigger) => RawKey::of(&RunKey::new(trigger)),
         }
     }
 
-    pub fn live_key(&self) -> RawKey {
+    pub(crate) fn live_key(&self) -> RawKey {
         match self {
             Self::Job(job) => RawKey::of(&JobLiveKey::new(job)),
             Self::Run(trigger) => RawKey::of(&RunLiveKey::new(trigger)),
@@ -73,7 +73,7 @@ impl Subject {
     }
 
     /// Returns the record's entries: none if it is absent, and `None` if it is unreadable. Scope: the record.
-    pub fn entries(&self, view: &View) -> Result<Option<Entries>, Rejection> {
+    pub(crate) fn entries(&self, view: &View) -> Result<Option<Entries>, Rejection> {
         if view.created_at(&self.record_key())?.is_none() {
             return Ok(Some(Entries::new()));
         }

@@ -16,7 +16,7 @@ pub struct JobIdPrefix(String);
 
 impl JobIdPrefix {
     /// The maximum number of ids that [`Self::find`] returns.
-    pub const MAX_MATCHES: usize = 10;
+    pub(crate) const MAX_MATCHES: usize = 10;
 
     /// Returns the lowest ids that start with this prefix. It reads no record, so it also finds unreadable jobs.
     pub async fn find(&self, kv: &dyn Kv) -> Result<Vec<JobId>, KvError> {

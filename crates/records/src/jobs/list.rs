@@ -60,7 +60,7 @@ pub fn job(view: &View, id: &JobId) -> Result<Option<JobView>, Rejection> {
 }
 
 /// Returns one job, or `None` if it does not exist or is unreadable. Scope: the job ([`crate::Scope::and_job`]).
-pub fn readable_job(view: &View, id: &JobId) -> Result<Option<JobView>, Rejection> {
+pub(crate) fn readable_job(view: &View, id: &JobId) -> Result<Option<JobView>, Rejection> {
     view.readable(&JobKey::new(id))?.map(|found| join(view, id.clone(), Arc::new(found))).transpose()
 }
 

@@ -55,7 +55,8 @@ pub use flink::{main_ended, report_health_at};
 pub use id_prefix::JobIdPrefix;
 pub use keep::{ON_LOST_STORE, cancel_by_force, is_kept, lost_host, on_lost_store, resume};
 pub use killed::may_restart_unstarted;
-pub use list::{JobView, job, jobs, jobs_among, readable_job};
+pub(crate) use list::readable_job;
+pub use list::{JobView, job, jobs, jobs_among};
 pub use orphan::Orphan;
 pub use owner::{
     Release, adopt, cancelling, created, ended, release_job, say_waiting_at, start_attempt, submit, warn,
@@ -68,13 +69,12 @@ pub use restart_settings::{STRATEGY_TYPE, check_restart_keys, restart_strategy};
 pub use slots::{NodeLoad, NodeSlots, count_load, count_slots};
 pub use snapshots::{TakeSavepoint, request_savepoint};
 pub use start::start_with_uses;
-pub use terminal::{Ending, TIME_LIMIT, time_limit_exit};
+pub use terminal::{Ending, time_limit_exit};
 pub use tracking::{Checkpointing, Observed, Report, Restored, observe};
 
 pub use crate::launch::LaunchSettings;
 pub(crate) use placement::{
-    Unplaceable, default_flink_lines, is_queued, owned_jobs, task_manager_capacity,
-    why_unplaceable,
+    Unplaceable, default_flink_lines, is_queued, owned_jobs, task_manager_capacity, why_unplaceable,
 };
 pub(crate) use snapshots::{check_path, check_request_id, send};
 pub(crate) use terminal::terminate;

@@ -13,7 +13,7 @@ use crate::record::{
 use crate::refusal::Rejection;
 
 /// The most TaskManagers of an application.
-pub const MAX_TASK_MANAGERS: usize = 200;
+pub(crate) const MAX_TASK_MANAGERS: usize = 200;
 
 /// The most TaskManagers that one transaction creates, if they have no files.
 const TASK_MANAGERS_PER_TRANSACTION: usize = 30;

@@ -82,9 +82,6 @@ fn write_end(
     txn.delete(&JobCancelKey::new(job))
 }
 
-/// The class of the exit of a job that has exceeded its time limit.
-pub const TIME_LIMIT: &str = "TIME_LIMIT";
-
 /// Returns the exit of a job that has exceeded its time limit.
 pub fn time_limit_exit(job: &Job) -> Exit {
     let limit = job.options().time_limit.map(|limit| format!(" of {limit}")).unwrap_or_default();

@@ -73,7 +73,7 @@ impl<'a> Candidates<'a> {
 
     /// Takes the candidates from the live work and one index. The live work is read first, so a run or job that ends
     /// meanwhile is found at least once.
-    pub async fn from_indexes<R: Reader>(
+    pub(crate) async fn from_indexes<R: Reader>(
         reader: &R,
         query: &'a Query,
         live: Option<&View>,
@@ -101,7 +101,7 @@ impl<'a> Candidates<'a> {
     }
 
     /// Takes the newest candidates from a scan of all records.
-    pub async fn from_scan<R: Reader>(reader: &R, query: &'a Query) -> Result<Self, R::Error> {
+    pub(crate) async fn from_scan<R: Reader>(reader: &R, query: &'a Query) -> Result<Self, R::Error> {
         let mut found = Self::new(query);
         let by_jobs = found.is_found_by_jobs();
         if by_jobs && query.kind == Kind::Runs {
@@ -248,12 +248,16 @@ impl<'a> Candidates<'a> {
     }
 
     /// True if the list may continue after the batches that were taken.
-    pub fn has_more(&self) -> bool {
+    pub(crate) fn has_more(&self) -> bool {
         self.is_truncated || self.index.is_some() || !self.by_time.is_empty()
     }
 
     /// Removes about `wanted` of the newest candidates. Returns `None` if none are left.
-    pub async fn take<R: Reader>(&mut self, reader: &R, wanted: usize) -> Result<Option<Batch>, R::Error> {
+    pub(crate) async fn take<R: Reader>(
+        &mut self,
+        reader: &R,
+        wanted: usize,
+    ) -> Result<Option<Batch>, R::Error> {
         loop {
             if let Some(batch) = self.take_known(wanted) {
                 return Ok(Some(batch));

@@ -27,7 +27,7 @@ pub use all_jobs::AllJobs;
 pub use cursor::{Cursor, Position};
 pub use filter::{Filter, parse_label, parse_state, parse_time};
 pub use page::{ExportedPage, Page};
-pub use query::{Kind, MAX_EXAMINED, MAX_ROWS, Order, Query};
+pub use query::{Kind, MAX_ROWS, Order, Query};
 pub use row::Row;
 pub use search::page;
 pub use search::page_with_live;

@@ -81,7 +81,7 @@ pub(super) struct Collector<'a> {
 }
 
 impl<'a> Collector<'a> {
-    pub fn new(query: &'a Query, nodes: &View, is_by_time: bool) -> Self {
+    pub(crate) fn new(query: &'a Query, nodes: &View, is_by_time: bool) -> Self {
         let prefixes = [NodeKey::PREFIX, NodeDrainKey::PREFIX];
         let unchecked =
             prefixes.iter().flat_map(|prefix| nodes.snapshot().scan(prefix.as_bytes())).cloned().collect();
@@ -89,7 +89,7 @@ impl<'a> Collector<'a> {
     }
 
     /// Adds the rows of `view` that meet the query and whose admission time `is_due`.
-    pub fn add(&mut self, view: &View, is_due: impl Fn(u64) -> bool) {
+    pub(crate) fn add(&mut self, view: &View, is_due: impl Fn(u64) -> bool) {
         let Query { kind, filter, cursor, .. } = self.query;
         let start = self.rows.len();
         for kv in view.snapshot().scan(kind.prefix().as_bytes()) {
@@ -107,17 +107,17 @@ impl<'a> Collector<'a> {
         }
     }
 
-    pub fn add_unreadable(&mut self, records: Vec<Arc<KeyValue>>) {
+    pub(crate) fn add_unreadable(&mut self, records: Vec<Arc<KeyValue>>) {
         self.unchecked.extend(records);
     }
 
     /// True if there is a row beyond the limit, which shows that a next page exists.
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.rows.len() > self.query.limit
     }
 
     /// Ends a page that [is full](Self::is_full) after its last row, and any other at `next`.
-    pub fn cut(mut self, mut next: Option<Cursor>) -> Page {
+    pub(crate) fn cut(mut self, mut next: Option<Cursor>) -> Page {
         if self.is_full() {
             self.rows.truncate(self.query.limit);
             next = self.rows.last().map(|last| Cursor {

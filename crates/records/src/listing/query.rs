@@ -12,7 +12,7 @@ use crate::view::Scope;
 pub const MAX_ROWS: usize = 1000;
 
 /// The number of runs or jobs after which a page ends even if it is not full.
-pub const MAX_EXAMINED: usize = 5000;
+pub(crate) const MAX_EXAMINED: usize = 5000;
 
 /// The most label conditions in one query. No job has more labels.
 const MAX_LABELS: usize = 16;

@@ -60,12 +60,12 @@ pub(super) async fn get<R: Reader>(reader: &R, keys: &[Bytes]) -> Result<Vec<Arc
 pub(super) struct RecordSet(BTreeMap<Bytes, Arc<KeyValue>>);
 
 impl RecordSet {
-    pub fn of(kvs: Vec<Arc<KeyValue>>) -> Self {
+    pub(crate) fn of(kvs: Vec<Arc<KeyValue>>) -> Self {
         Self(kvs.into_iter().map(|kv| (kv.key.clone(), kv)).collect())
     }
 
     /// Reads keys, and replaces what was loaded for them before.
-    pub async fn fetch<R: Reader>(&mut self, reader: &R, keys: Vec<Bytes>) -> Result<(), R::Error> {
+    pub(crate) async fn fetch<R: Reader>(&mut self, reader: &R, keys: Vec<Bytes>) -> Result<(), R::Error> {
         for keys in keys.chunks(KEYS_PER_READ) {
             let found = get(reader, keys).await?;
             for key in keys {
@@ -77,7 +77,7 @@ impl RecordSet {
     }
 
     /// Loads the other records that the rows of these runs and jobs need.
-    pub async fn join<R: Reader>(mut self, reader: &R, kind: Kind) -> Result<View, R::Error> {
+    pub(crate) async fn join<R: Reader>(mut self, reader: &R, kind: Kind) -> Result<View, R::Error> {
         if kind == Kind::Runs {
             let runs = self.missing(JobKey::PREFIX, |kv| Some(RunKey::new(&head::<JobHead>(kv)?.trigger)));
             self.fetch(reader, runs).await?;

@@ -25,7 +25,7 @@ pub(super) struct Spec {
 
 impl JobStatus {
     /// Returns `None` if the fields are unreadable, or may have another meaning in the record's version.
-    pub fn read(value: &[u8]) -> Option<Self> {
+    pub(crate) fn read(value: &[u8]) -> Option<Self> {
         serde_json::from_slice::<Self>(value).ok().filter(|job| job.v <= Job::VERSION)
     }
 }
@@ -40,7 +40,7 @@ pub(super) struct RunStatus {
 
 impl RunStatus {
     /// Returns `None` if the fields are unreadable, or may have another meaning in the record's version.
-    pub fn read(value: &[u8]) -> Option<Self> {
+    pub(crate) fn read(value: &[u8]) -> Option<Self> {
         serde_json::from_slice::<Self>(value).ok().filter(|run| run.v <= Run::VERSION)
     }
 }

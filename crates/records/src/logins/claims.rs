@@ -51,7 +51,7 @@ fn values(claims: &Claims, name: &str) -> Vec<String> {
 }
 
 /// Returns a claim that is a number, or text that is not empty.
-pub fn text_claim(claims: &Claims, name: &str) -> Option<String> {
+pub(crate) fn text_claim(claims: &Claims, name: &str) -> Option<String> {
     match claim(claims, name)? {
         Value::String(text) if !text.is_empty() => Some(text.clone()),
         Value::Number(number) => Some(number.to_string()),

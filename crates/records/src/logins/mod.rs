@@ -11,7 +11,7 @@ mod settings;
 mod spelling;
 
 pub use self::claims::{
-    Account, Claims, add_userinfo, has_identity, identify, identify_by_rule, lacks_verification, text_claim,
+    Account, Claims, add_userinfo, has_identity, identify, identify_by_rule, lacks_verification,
 };
 pub use self::people::{MAX_PEOPLE, first_spelling, forget, link, login_scope, record_login};
 pub use self::sessions::{

@@ -30,7 +30,7 @@ pub struct OwnerRights<'a> {
 
 impl<'a> OwnerRights<'a> {
     /// Returns those of one generation of a deployment.
-    pub fn of_generation(record: &'a Deployment, generation: &'a Generation) -> Self {
+    pub(crate) fn of_generation(record: &'a Deployment, generation: &'a Generation) -> Self {
         let kept = record.kept_packages().unwrap_or_default();
         Self { owner: limiting_owner(record, generation.restricted), run: &generation.run, kept }
     }

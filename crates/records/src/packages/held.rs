@@ -100,7 +100,7 @@ pub(super) struct Pins {
 }
 
 impl Pins {
-    pub fn of(view: &View, unit: &UnitId) -> Result<Self, Rejection> {
+    pub(crate) fn of(view: &View, unit: &UnitId) -> Result<Self, Rejection> {
         Self::under(view, &below(PinKey::PREFIX, unit))
     }
 

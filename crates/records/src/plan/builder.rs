@@ -46,13 +46,13 @@ impl TxnBuilder {
 
     /// Requires `CreateRevision(key) == revision`. This fences a writer whose token is the create revision of its key, such
     /// as a job owner's epoch or a node's incarnation.
-    pub fn if_created_at<K: TypedKey>(mut self, key: &K, revision: Revision) -> Self {
+    pub(crate) fn if_created_at<K: TypedKey>(mut self, key: &K, revision: Revision) -> Self {
         self.txn.compare.push(Compare::created_at(key.encode(), revision));
         self
     }
 
     /// Requires `CreateRevision(key) != revision`: the key has been deleted since, and may have been created again.
-    pub fn if_not_created_at<K: TypedKey>(mut self, key: &K, revision: Revision) -> Self {
+    pub(crate) fn if_not_created_at<K: TypedKey>(mut self, key: &K, revision: Revision) -> Self {
         self.txn.compare.push(Compare::not_created_at(key.encode(), revision));
         self
     }
@@ -64,7 +64,7 @@ impl TxnBuilder {
     }
 
     /// Requires that no key other than `except` starts with the prefix.
-    pub fn if_prefix_empty_except(mut self, prefix: &str, except: &str) -> Self {
+    pub(crate) fn if_prefix_empty_except(mut self, prefix: &str, except: &str) -> Self {
         let end = meta_types::kv::prefix_end(prefix.as_bytes());
         for range in [
             KeyRange::between(prefix.to_owned(), except.to_owned()),
@@ -147,7 +147,10 @@ impl TxnBuilder {
     }
 
     /// Finishes the plan with a result that depends on the commit revision.
-    pub fn returning_with_revision<T>(self, result: impl FnOnce(Revision) -> T + Send + 'static) -> Plan<T> {
+    pub(crate) fn returning_with_revision<T>(
+        self,
+        result: impl FnOnce(Revision) -> T + Send + 'static,
+    ) -> Plan<T> {
         Plan { txn: self.txn, result: Box::new(result) }
     }
 }
@@ -163,7 +166,7 @@ fn put_bytes(txn: &Txn) -> usize {
 }
 
 /// Adds a put that keeps the record attached to its current lease.
-pub fn put_kept<K: TypedKey>(
+pub(crate) fn put_kept<K: TypedKey>(
     txn: TxnBuilder,
     key: &K,
     read: &Stored<K::Value>,

@@ -13,7 +13,8 @@ use meta_client::{Kv, KvError, TypedKey};
 use meta_types::{Op, Revision, Txn};
 use thiserror::Error;
 
-pub use self::builder::{TxnBuilder, put_kept};
+pub use self::builder::TxnBuilder;
+pub(crate) use self::builder::put_kept;
 pub use self::guess::{commit_from_guess, try_commit_on_guess};
 use crate::refusal::{Class, Rejection};
 use crate::view::{Scope, View};

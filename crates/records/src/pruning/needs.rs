@@ -29,7 +29,7 @@ pub(super) struct Needs {
 }
 
 impl Needs {
-    pub fn add(&mut self, view: &View) -> Result<(), Rejection> {
+    pub(crate) fn add(&mut self, view: &View) -> Result<(), Rejection> {
         for (DeploymentKey { name }, record) in view.all::<DeploymentKey>()? {
             self.add_deployment(&name, &record);
         }
@@ -50,7 +50,7 @@ impl Needs {
     }
 
     /// Returns why an entry is needed.
-    pub fn of(&self, place: &Place<'_>) -> Option<String> {
+    pub(crate) fn of(&self, place: &Place<'_>) -> Option<String> {
         let live = match place.kind {
             Kind::Index => return self.indexes.get(place.key).map(|_| "a live job writes it".to_owned()),
             Kind::HighAvailability => return self.live.get(place.key).cloned(),
@@ -61,7 +61,7 @@ impl Needs {
     }
 
     /// True if a live job may be writing the savepoint with this name.
-    pub fn may_write(&self, savepoint: &str) -> bool {
+    pub(crate) fn may_write(&self, savepoint: &str) -> bool {
         let digits = savepoint.split('-').nth(1).unwrap_or_default();
         self.live.range(digits.to_owned()..).next().is_some_and(|(job, _)| job.starts_with(digits))
     }

@@ -11,7 +11,7 @@ pub(crate) struct Unknown(Vec<(Vec<String>, String, Value)>);
 
 impl Unknown {
     /// Collects the fields that `stored` has and `known` lacks.
-    pub fn of(stored: &Value, known: &Value) -> Self {
+    pub(crate) fn of(stored: &Value, known: &Value) -> Self {
         let mut unknown = Self::default();
         unknown.collect(&mut Vec::new(), stored, known);
         unknown
@@ -30,12 +30,12 @@ impl Unknown {
         }
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Adds each field to its object in `known`, unless that object is gone or has a field of that name.
-    pub fn add_to(&self, known: &mut Value) {
+    pub(crate) fn add_to(&self, known: &mut Value) {
         for (path, name, value) in &self.0 {
             if let Some(Value::Object(object)) =
                 path.iter().try_fold(&mut *known, |at, step| at.get_mut(step))

@@ -56,7 +56,7 @@ pub(super) struct Group {
 }
 
 impl Group {
-    pub fn all(vertices: &[VertexReading]) -> Vec<Self> {
+    pub(crate) fn all(vertices: &[VertexReading]) -> Vec<Self> {
         let mut groups: Vec<Self> = Vec::new();
         for (at, vertex) in vertices.iter().enumerate() {
             let is_joined = |group: &mut Self| {
@@ -73,25 +73,25 @@ impl Group {
         self.members.iter().map(|member| &vertices[*member])
     }
 
-    pub fn parallelism(&self, vertices: &[VertexReading]) -> u32 {
+    pub(crate) fn parallelism(&self, vertices: &[VertexReading]) -> u32 {
         self.of(vertices).map(|vertex| vertex.parallelism).max().unwrap_or(1)
     }
 
     /// Returns the highest parallelism that Flink and the program allow.
-    pub fn most(&self, vertices: &[VertexReading], fixed: &BTreeSet<String>) -> u32 {
+    pub(crate) fn most(&self, vertices: &[VertexReading], fixed: &BTreeSet<String>) -> u32 {
         let most =
             |vertex: &VertexReading| if fixed.contains(&vertex.id) { 1 } else { vertex.max_parallelism };
         self.of(vertices).map(most).min().unwrap_or(1).max(1)
     }
 
     /// Returns the lowest parallelism, not below `least`, whose busiest subtasks get no more records than with `wanted`.
-    pub fn aligned(&self, vertices: &[VertexReading], wanted: u32, least: u32) -> u32 {
+    pub(crate) fn aligned(&self, vertices: &[VertexReading], wanted: u32, least: u32) -> u32 {
         let is_as_good =
             |lower: &u32| self.of(vertices).all(|vertex| share(vertex, *lower) <= share(vertex, wanted));
         (least..wanted).rev().take_while(is_as_good).last().unwrap_or(wanted)
     }
 
-    pub fn set(&self, parallelism: &mut [u32], value: u32) {
+    pub(crate) fn set(&self, parallelism: &mut [u32], value: u32) {
         self.members.iter().for_each(|member| parallelism[*member] = value);
     }
 }

@@ -42,11 +42,11 @@ pub(super) struct Load {
 }
 
 impl Load {
-    pub fn is_suspect(&self) -> bool {
+    pub(crate) fn is_suspect(&self) -> bool {
         self.turn.is_some()
     }
 
-    pub fn waits_for_fetches(&self) -> bool {
+    pub(crate) fn waits_for_fetches(&self) -> bool {
         self.is_suspect() && self.source.is_some_and(|source| source.lag.is_some())
     }
 }
@@ -66,16 +66,16 @@ pub(super) struct SourceLoad {
 
 impl SourceLoad {
     /// True if its lag grows, or is being worked off.
-    pub fn is_behind(&self) -> bool {
+    pub(crate) fn is_behind(&self) -> bool {
         let (read, arrived) = (self.read[0], self.arrived[0]);
         self.has_lag() && (self.has_lag_risen || (arrived - read).abs() > LEAST_LAG_CHANGE * read)
     }
 
-    pub fn has_lag(&self) -> bool {
+    pub(crate) fn has_lag(&self) -> bool {
         self.lag > Some(LEAST_LAG_SECONDS * self.read[0])
     }
 
-    pub fn falls_behind(&self) -> bool {
+    pub(crate) fn falls_behind(&self) -> bool {
         self.has_lag() && self.has_lag_risen && self.arrived[0] > (1.0 + LEAST_LAG_CHANGE) * self.read[0]
     }
 }
@@ -172,7 +172,7 @@ pub(super) struct Readings<'a> {
 
 impl Readings<'_> {
     /// Returns `None` if the vertex's counters cover less than half of the window, or show only the effect of a restart.
-    pub fn load(&self, at: usize) -> Option<Load> {
+    pub(crate) fn load(&self, at: usize) -> Option<Load> {
         let (first, [previous, last]) = (self.all.first()?, self.all.last_chunk()?);
         if last.vertices[at].running_subtasks == 0
             || last.vertices[at].only_waits_since(&previous.vertices[at])

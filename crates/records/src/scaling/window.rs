@@ -20,7 +20,7 @@ pub(super) struct Window {
 
 impl Window {
     /// Adds a reading, and returns the loads once the window is full.
-    pub fn measure(&mut self, reading: &Reading, length_ms: u64) -> Option<Vec<Load>> {
+    pub(crate) fn measure(&mut self, reading: &Reading, length_ms: u64) -> Option<Vec<Load>> {
         if !is_complete(reading) {
             self.kept.clear();
             return None;
@@ -49,7 +49,7 @@ impl Window {
     }
 
     /// Returns the mean share of the time that the worst TaskManager has spent in garbage collection.
-    pub fn garbage_collection(&self) -> f64 {
+    pub(crate) fn garbage_collection(&self) -> f64 {
         let shares: Vec<f64> = self.kept.iter().filter_map(|reading| reading.garbage_collection).collect();
         shares.iter().sum::<f64>() / shares.len().max(1) as f64
     }

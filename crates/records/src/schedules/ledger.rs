@@ -92,12 +92,12 @@ impl Tables {
     }
 
     /// True if the schedule has or had this due time.
-    pub fn has(&self, due: u64) -> bool {
+    pub(crate) fn has(&self, due: u64) -> bool {
         self.home(due).is_some()
     }
 
     /// True if two due times are equal, or one stands for the other.
-    pub fn are_same(&self, one: u64, other: u64) -> bool {
+    pub(crate) fn are_same(&self, one: u64, other: u64) -> bool {
         let counterpart = || self.home(one)?.1.counterpart(one, self.home(other)?.1);
         one == other
             || (self.0.len() > 1 && one.abs_diff(other) <= MAX_SHIFT_MS && counterpart() == Some(other))

@@ -37,5 +37,5 @@ pub use run::{PLACEHOLDERS, due_time_of, pinned_runs, run_at};
 pub use stall::why_stalled;
 pub use status::{ScheduleStatus, policy_fields, preferred_dispatcher};
 pub(crate) use timetable::MAX_COUNTED;
-pub use timetable::{MAX_PREVIEW, Timetable};
+pub use timetable::Timetable;
 pub use trigger::TriggerRequest;

@@ -11,7 +11,7 @@ use crate::record::TimeLimit;
 use crate::refusal::Rejection;
 
 /// The most due times of one preview.
-pub const MAX_PREVIEW: usize = 1000;
+pub(crate) const MAX_PREVIEW: usize = 1000;
 /// The most due times that are counted one by one.
 pub(crate) const MAX_COUNTED: u64 = 1000;
 /// The most due times of a day that are matched with those of another timetable.

@@ -30,7 +30,7 @@ pub fn scope() -> Scope {
 }
 
 /// Validates the name of a provider's group.
-pub fn check_group(group: &str) -> Result<(), Rejection> {
+pub(crate) fn check_group(group: &str) -> Result<(), Rejection> {
     if (1..=MAX_GROUP_BYTES).contains(&group.len())
         && group == group.trim()
         && !group.contains(char::is_control)

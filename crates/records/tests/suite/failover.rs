@@ -19,7 +19,7 @@ use crate::world::{
 };
 
 /// Returns a request to bring the run `t` up to date with its job. `epoch` is that of the run's owner.
-pub fn advance_request(epoch: i64) -> Advance {
+pub(crate) fn advance_request(epoch: i64) -> Advance {
     Advance { trigger: trigger("t"), epoch, run_retention: 0, token_retention: 0, now_ms: 1 }
 }
 
@@ -29,7 +29,7 @@ fn ending(state: JobState, created: Created) -> Ending {
 }
 
 /// A cluster with the nodes `a` and `b` and the dispatcher `d`.
-pub struct OneJobCluster {
+pub(crate) struct OneJobCluster {
     pub world: World,
     pub a: Proc,
     pub b: Proc,
@@ -37,12 +37,12 @@ pub struct OneJobCluster {
 }
 
 /// Returns a cluster that has admitted job 1 under the trigger `t`. Both nodes have its package.
-pub fn cluster_with_job() -> OneJobCluster {
+pub(crate) fn cluster_with_job() -> OneJobCluster {
     cluster_with_edited_job(|_| {})
 }
 
 /// Like `cluster_with_job`, but `change` edits the request first.
-pub fn cluster_with_edited_job(change: impl FnOnce(&mut Admission)) -> OneJobCluster {
+pub(crate) fn cluster_with_edited_job(change: impl FnOnce(&mut Admission)) -> OneJobCluster {
     let world = World::default();
     let (a, b, d) = (world.server("a"), world.server("b"), world.dispatcher("d"));
     let package = world.package("p:1", &a, "x");
@@ -55,7 +55,7 @@ pub fn cluster_with_edited_job(change: impl FnOnce(&mut Admission)) -> OneJobClu
 
 impl OneJobCluster {
     /// Runs the scheduler on job 1, and returns the node that it chose.
-    pub fn place_job(&self) -> &Proc {
+    pub(crate) fn place_job(&self) -> &Proc {
         match self.world.must(|view| jobs::drive(view, &drive_request(&job(1)))) {
             Driven::Placed(node) if node == self.a.me => &self.a,
             Driven::Placed(node) if node == self.b.me => &self.b,
@@ -63,7 +63,7 @@ impl OneJobCluster {
         }
     }
 
-    pub fn state(&self) -> JobState {
+    pub(crate) fn state(&self) -> JobState {
         jobs::job(&self.world.view(), &job(1)).unwrap().unwrap().state()
     }
 }

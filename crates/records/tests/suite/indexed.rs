@@ -13,7 +13,7 @@ use records::{Plan, Rejection, View, invariants};
 
 use crate::world::{DEFAULT_SLOTS, LATER_MS, Proc, World, admit_request, drive_request, job, node, trigger};
 
-pub struct Indexed {
+pub(crate) struct Indexed {
     pub world: World,
     /// A dispatcher that is also a node.
     pub host: Proc,
@@ -27,7 +27,7 @@ pub struct Indexed {
 }
 
 impl Indexed {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let world = World::default();
         let lease = || world.kv.grant(Duration::from_secs(3600)).id;
         let node = node(&[Role::Dispatcher, Role::Jobmaster], DEFAULT_SLOTS, "h");
@@ -39,7 +39,7 @@ impl Indexed {
     }
 
     /// Commits a plan without checking the invariants, which is slow with many records.
-    pub fn write<T>(&self, planner: impl FnOnce(&View) -> Result<Plan<T>, Rejection>) {
+    pub(crate) fn write<T>(&self, planner: impl FnOnce(&View) -> Result<Plan<T>, Rejection>) {
         let mut txn = planner(&self.world.view()).unwrap().txn().clone();
         let is_entry = |key: &[u8]| {
             let prefixes = ["/job-live/", "/job-assigned/", "/job-index/", "/run-live/", "/run-index/"];
@@ -53,23 +53,23 @@ impl Indexed {
         assert!(self.world.kv.apply_txn(&txn).unwrap().value.succeeded);
     }
 
-    pub fn apply(&self, op: Op) {
+    pub(crate) fn apply(&self, op: Op) {
         self.world.kv.apply_txn(&Txn { success: vec![op], ..Txn::default() }).unwrap();
     }
 
     /// Admits run `t<number>` with job `number`.
-    pub fn admit(&self, number: u128) {
+    pub(crate) fn admit(&self, number: u128) {
         let mut request = admit_request(&format!("t{number}"), job(number), &self.package, &self.host);
         request.now_ms = number as u64;
         self.write(|view| runs::admit_run(view, &request));
     }
 
-    pub fn place(&self, number: u128) {
+    pub(crate) fn place(&self, number: u128) {
         self.write(|view| jobs::drive(view, &drive_request(&job(number))));
     }
 
     /// Ends a job that has no owner.
-    pub fn cancel(&self, number: u128) {
+    pub(crate) fn cancel(&self, number: u128) {
         self.cancel_with_reason(number, "");
     }
 
@@ -79,7 +79,7 @@ impl Indexed {
     }
 
     /// Completes a run whose job has been created or has ended.
-    pub fn complete(&self, number: u128) {
+    pub(crate) fn complete(&self, number: u128) {
         let trigger = trigger(&format!("t{number}"));
         let epoch = runs::run(&self.world.view(), &trigger).unwrap().unwrap().epoch.unwrap();
         let (run_retention, token_retention) = (self.retention, self.token_retention);
@@ -89,18 +89,18 @@ impl Indexed {
     }
 
     /// Admits and cancels a run, which leaves an ended job, a completed run and a token.
-    pub fn finish(&self, number: u128) {
+    pub(crate) fn finish(&self, number: u128) {
         self.finish_with_failure_text(number, "");
     }
 
-    pub fn finish_with_failure_text(&self, number: u128, text: &str) {
+    pub(crate) fn finish_with_failure_text(&self, number: u128, text: &str) {
         self.admit(number);
         self.cancel_with_reason(number, text);
         self.complete(number);
     }
 
     /// Starts a job and completes its run. Returns the function that ends the job.
-    pub fn start(&self, number: u128) -> impl FnOnce() {
+    pub(crate) fn start(&self, number: u128) -> impl FnOnce() {
         self.admit(number);
         self.place(number);
         let epoch = self.world.launch(&job(number), &self.host);
@@ -111,25 +111,25 @@ impl Indexed {
         move || self.write(|view| jobs::ended(view, &job(number), epoch, &ending, Usage::default()))
     }
 
-    pub async fn check(&self, indexer: &mut Indexer) -> Checked {
+    pub(crate) async fn check(&self, indexer: &mut Indexer) -> Checked {
         indexer.check(&self.world.kv).await.unwrap()
     }
 
-    pub fn keys(&self, prefix: &str) -> Vec<String> {
+    pub(crate) fn keys(&self, prefix: &str) -> Vec<String> {
         let snapshot = self.world.kv.snapshot();
         snapshot.scan(prefix.as_bytes()).map(|kv| String::from_utf8(kv.key.to_vec()).unwrap()).collect()
     }
 
-    pub fn is_trusted(&self) -> bool {
+    pub(crate) fn is_trusted(&self) -> bool {
         is_trusted(&self.world.view()).unwrap()
     }
 
-    pub fn violations(&self) -> Vec<String> {
+    pub(crate) fn violations(&self) -> Vec<String> {
         invariants(&self.world.view()).iter().map(ToString::to_string).collect()
     }
 
     #[track_caller]
-    pub fn assert_consistent(&self) {
+    pub(crate) fn assert_consistent(&self) {
         assert!(self.is_trusted());
         assert_eq!(self.violations(), Vec::<String>::new());
     }

@@ -17,7 +17,7 @@ use crate::world::{NOW_MS, World, trigger, unit};
 const DEPLOYMENT: &str = include_str!("../../testdata/deployment.json");
 
 /// Migrates the store as a dispatcher does after it has registered. Returns the number of writes.
-pub async fn migrate(world: &World, now_ms: u64) -> usize {
+pub(crate) async fn migrate(world: &World, now_ms: u64) -> usize {
     let (mut migrations, mut writes) = (Migrations::default(), 0);
     for _ in 0..10 {
         let steps = migrations.steps(&world.view(), now_ms).unwrap();

@@ -25,13 +25,13 @@ use crate::sim_disk::PackageDir;
 use crate::sim_literal::NaiveSteps;
 use crate::world::{Proc, World, node};
 
-pub const SERVERS: [&str; 3] = ["n1", "n2", "n3"];
-pub const DISPATCHERS: [&str; 2] = ["d1", "d2"];
+pub(crate) const SERVERS: [&str; 3] = ["n1", "n2", "n3"];
+pub(crate) const DISPATCHERS: [&str; 2] = ["d1", "d2"];
 const TTL: Duration = Duration::from_secs(15);
 
 /// What a process does outside the store once it learns that its transaction has committed.
 #[derive(Debug, Clone)]
-pub enum Effect {
+pub(crate) enum Effect {
     None,
     /// The coordinator starts to run a create. The fields are the operation id and the package's content.
     RunCreate(String, String),
@@ -40,7 +40,7 @@ pub enum Effect {
 }
 
 /// A transaction that was sent and has not reached the store yet.
-pub struct InFlight {
+pub(crate) struct InFlight {
     txn: Txn,
     effect: Effect,
     from: Proc,
@@ -55,7 +55,7 @@ enum Response {
 
 /// A job's main() process on a node.
 #[derive(Debug, Clone)]
-pub struct Main {
+pub(crate) struct Main {
     pub node: NodeRef,
     pub packages: Vec<PackageRef>,
     pub epoch: i64,
@@ -68,7 +68,7 @@ const UNITS: [&str; 4] = ["a:1", "a:2", "A:3", "b:1"];
 /// The only planners that may take a package out of READY.
 const REMOVALS: [&str; 3] = ["remove", "force_remove", "sweep_private"];
 
-pub struct Sim {
+pub(crate) struct Sim {
     pub world: World,
     /// Each process by name, or `None` while it is down.
     pub procs: BTreeMap<&'static str, Option<Proc>>,
@@ -108,7 +108,7 @@ pub struct Sim {
 
 impl Sim {
     /// Returns the full simulation, which starts with two READY packages.
-    pub fn new(seed: u64) -> Self {
+    pub(crate) fn new(seed: u64) -> Self {
         let mut sim = Self { units: &UNITS, ..Self::empty(seed) };
         sim.add_ready_package("base:1", "base");
         sim.add_ready_package("b:1", "first");
@@ -116,7 +116,7 @@ impl Sim {
     }
 
     /// Creates a READY package on the first node.
-    pub fn add_ready_package(&mut self, id: &str, files: &str) {
+    pub(crate) fn add_ready_package(&mut self, id: &str, files: &str) {
         let node = self.procs["n1"].clone().expect("n1 has just started");
         let package = self.world.package(id, &node, files);
         self.publish("n1", &package.unit, &package.op, files);
@@ -125,7 +125,7 @@ impl Sim {
     }
 
     /// Returns a simulation in which all processes are running and no package or job exists.
-    pub fn empty(seed: u64) -> Self {
+    pub(crate) fn empty(seed: u64) -> Self {
         let mut sim = Self {
             world: World::default(),
             procs: SERVERS.iter().chain(&DISPATCHERS).map(|name| (*name, None)).collect(),
@@ -158,7 +158,7 @@ impl Sim {
     }
 
     /// Returns a random number below `bound`.
-    pub fn random_below(&mut self, bound: usize) -> usize {
+    pub(crate) fn random_below(&mut self, bound: usize) -> usize {
         self.rng_state ^= self.rng_state << 13;
         self.rng_state ^= self.rng_state >> 7;
         self.rng_state ^= self.rng_state << 17;
@@ -166,16 +166,16 @@ impl Sim {
     }
 
     /// Returns true with a probability of 1 in `odds`.
-    pub fn one_in(&mut self, odds: usize) -> bool {
+    pub(crate) fn one_in(&mut self, odds: usize) -> bool {
         self.random_below(odds) == 0
     }
 
-    pub fn pick<T: Clone>(&mut self, from: &[T]) -> Option<T> {
+    pub(crate) fn pick<T: Clone>(&mut self, from: &[T]) -> Option<T> {
         if from.is_empty() { None } else { Some(from[self.random_below(from.len())].clone()) }
     }
 
     /// Returns the view that a process plans on: usually the current one, sometimes a stale one.
-    pub fn view(&mut self) -> View {
+    pub(crate) fn view(&mut self) -> View {
         let now = self.world.view();
         self.views.push(now.clone());
         if self.views.len() > 30 {
@@ -189,13 +189,13 @@ impl Sim {
     }
 
     /// Returns a random live process among `names`.
-    pub fn alive(&mut self, names: &[&'static str]) -> Option<Proc> {
+    pub(crate) fn alive(&mut self, names: &[&'static str]) -> Option<Proc> {
         let alive: Vec<Proc> = names.iter().filter_map(|name| self.procs[name].clone()).collect();
         self.pick(&alive)
     }
 
     /// Starts and registers a process, unless its previous registration still exists.
-    pub fn boot(&mut self, name: &'static str) {
+    pub(crate) fn boot(&mut self, name: &'static str) {
         let lease = self.world.kv.grant(TTL).id;
         let roles: &[Role] = if SERVERS.contains(&name) { &[Role::Jobmaster] } else { &[Role::Dispatcher] };
         let slots = 3;
@@ -216,7 +216,7 @@ impl Sim {
     }
 
     /// Kills a process and its jobs. Its lease and its in-flight transactions outlive it.
-    pub fn crash(&mut self, name: &'static str) {
+    pub(crate) fn crash(&mut self, name: &'static str) {
         if let Some(proc) = self.procs.insert(name, None).flatten() {
             self.log.push(format!("crash {:?}", proc.me));
             self.mains.retain(|_, main| main.node != proc.me);
@@ -227,7 +227,7 @@ impl Sim {
 
     /// Partitions a node from the store until its lease expires and it registers again. The process survives, and so do
     /// its jobs with `OnLostStore::Keep`.
-    pub fn partition(&mut self, name: &'static str) {
+    pub(crate) fn partition(&mut self, name: &'static str) {
         let Some(proc) = self.procs.insert(name, None).flatten() else { return };
         self.log.push(format!("cut off {:?}", proc.me));
         let view = self.world.view();
@@ -239,13 +239,13 @@ impl Sim {
     }
 
     /// Lets a whole TTL pass, so that the leases of dead processes expire.
-    pub fn expire_dead_leases(&mut self) {
+    pub(crate) fn expire_dead_leases(&mut self) {
         self.advance_time();
         self.advance_time();
     }
 
     /// Renews the leases of live processes and advances time by half a TTL.
-    pub fn advance_time(&mut self) {
+    pub(crate) fn advance_time(&mut self) {
         for proc in self.procs.values().flatten() {
             assert!(self.world.kv.keep_alive(proc.lease), "{proc:?} lost its lease");
         }
@@ -259,7 +259,7 @@ impl Sim {
     }
 
     /// Sends a plan's transaction, which is randomly applied, delayed or lost. The response may be lost too.
-    pub fn send<T>(
+    pub(crate) fn send<T>(
         &mut self,
         planner: &'static str,
         from: &Proc,
@@ -286,7 +286,7 @@ impl Sim {
     }
 
     /// Delivers a random delayed transaction.
-    pub fn deliver_delayed(&mut self) {
+    pub(crate) fn deliver_delayed(&mut self) {
         if !self.in_flight.is_empty() {
             let at = self.random_below(self.in_flight.len());
             let flight = self.in_flight.swap_remove(at);

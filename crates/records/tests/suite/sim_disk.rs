@@ -11,7 +11,7 @@ use crate::world::{NO_BYTES_YET, PACKAGE_BYTES, Proc};
 
 /// The content of one package's directory on one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PackageDir {
+pub(crate) struct PackageDir {
     /// The operation id in the directory's marker, or `None` for files that a user put there.
     pub op: Option<String>,
     pub content: String,
@@ -23,40 +23,40 @@ pub struct PackageDir {
 }
 
 impl PackageDir {
-    pub fn of_user(content: &str) -> Self {
+    pub(crate) fn of_user(content: &str) -> Self {
         Self { op: None, content: content.into(), adopted: false, confirmed: false, damaged: false }
     }
 }
 
 /// Returns the name of the content that has this digest.
-pub fn content_of(digest: &str) -> String {
+pub(crate) fn content_of(digest: &str) -> String {
     digest.trim_start_matches("digest-").to_owned()
 }
 
 impl Sim {
-    pub fn dir(&self, node: &str, unit: &UnitId) -> Option<&PackageDir> {
+    pub(crate) fn dir(&self, node: &str, unit: &UnitId) -> Option<&PackageDir> {
         self.disk.get(&(node.to_owned(), unit.clone()))
     }
 
     /// Returns true if the node has an intact copy from this operation.
-    pub fn holds(&self, node: &str, unit: &UnitId, op: &str) -> bool {
+    pub(crate) fn holds(&self, node: &str, unit: &UnitId, op: &str) -> bool {
         self.dir(node, unit).is_some_and(|dir| dir.op.as_deref() == Some(op) && !dir.damaged)
     }
 
     /// Puts the operation's files into the package's directory on the node.
-    pub fn publish(&mut self, node: &str, unit: &UnitId, op: &str, content: &str) {
+    pub(crate) fn publish(&mut self, node: &str, unit: &UnitId, op: &str, content: &str) {
         let dir = PackageDir { op: Some(op.into()), ..PackageDir::of_user(content) };
         self.disk.insert((node.to_owned(), unit.clone()), dir);
     }
 
     /// Marks a user's files on the node as the copy of this register operation.
-    pub fn adopt(&mut self, node: &str, unit: &UnitId, op: &str) {
+    pub(crate) fn adopt(&mut self, node: &str, unit: &UnitId, op: &str) {
         if let Some(dir) = self.disk.get_mut(&(node.to_owned(), unit.clone())) {
             *dir = PackageDir { op: Some(op.into()), adopted: true, ..dir.clone() };
         }
     }
 
-    pub fn confirm(&mut self, node: &str, unit: &UnitId, op: &str) {
+    pub(crate) fn confirm(&mut self, node: &str, unit: &UnitId, op: &str) {
         let dir = self.disk.get_mut(&(node.to_owned(), unit.clone()));
         if let Some(dir) = dir.filter(|dir| dir.op.as_deref() == Some(op)) {
             dir.confirmed = true;
@@ -64,7 +64,7 @@ impl Sim {
     }
 
     /// Returns true if a main() that uses this package is running on the node.
-    pub fn runs_on(&self, node: &Proc, unit: &UnitId, op: &str) -> bool {
+    pub(crate) fn runs_on(&self, node: &Proc, unit: &UnitId, op: &str) -> bool {
         self.mains.values().any(|main| {
             main.node == node.me
                 && main.exit_state.is_none()
@@ -76,7 +76,7 @@ impl Sim {
     ///
     /// Checks that only a forced removal deletes files under a running main(), and that a user's files are deleted only if
     /// the package was READY.
-    pub fn discard_copy(&mut self, node: &Proc, unit: &UnitId, op: &str) {
+    pub(crate) fn discard_copy(&mut self, node: &Proc, unit: &UnitId, op: &str) {
         let at = (node.me.node.clone(), unit.clone());
         let Some(dir) = self.disk.get(&at).filter(|dir| dir.op.as_deref() == Some(op)) else { return };
         let forced = self.is_forced(op);
@@ -95,13 +95,13 @@ impl Sim {
     }
 
     /// Returns true if the package was force-removed, which may delete files that a job uses.
-    pub fn is_forced(&self, op: &str) -> bool {
+    pub(crate) fn is_forced(&self, op: &str) -> bool {
         self.purged.contains(op)
     }
 
     /// Takes one step towards an intact copy on the node: reports a copy that is on disk, records FETCHING, or
     /// downloads the files.
-    pub fn ensure_copy(&mut self, node: &Proc, unit: &UnitId, op: &str, for_job: Option<JobId>) {
+    pub(crate) fn ensure_copy(&mut self, node: &Proc, unit: &UnitId, op: &str, for_job: Option<JobId>) {
         let now = self.world.view();
         let Some(found) = now.get(&UnitKey::new(unit)).unwrap().filter(|found| found.op == op) else {
             return;
@@ -198,7 +198,7 @@ impl Sim {
     }
 
     /// Checks that each copy that a live node has recorded as PRESENT is on its disk, with the announced content.
-    pub fn check_copies(&self) {
+    pub(crate) fn check_copies(&self) {
         let view = self.world.view();
         for (key, copy) in view.all::<CopyKey>().unwrap() {
             let unit = view.get(&UnitKey::new(&key.unit)).unwrap();
@@ -223,7 +223,7 @@ impl Sim {
     }
 
     /// Counts the intact copies with the announced content on live nodes.
-    pub fn intact_copies(&self, unit: &UnitId, found: &Unit) -> usize {
+    pub(crate) fn intact_copies(&self, unit: &UnitId, found: &Unit) -> usize {
         let view = self.world.view();
         let is_copy = |node: &&&str| {
             let is_alive = nodes::current(&view, node).unwrap().is_some();

@@ -31,7 +31,7 @@ const STOPPED_FOR_RELEASE: JobState = JobState::Restarting;
 
 impl Sim {
     /// An operator drains a random node, or cancels its drain.
-    pub fn drain_node(&mut self) {
+    pub(crate) fn drain_node(&mut self) {
         let dispatcher = self.alive(&DISPATCHERS);
         let name = SERVERS[self.random_below(SERVERS.len())];
         let Some(by) = dispatcher else { return };
@@ -45,7 +45,7 @@ impl Sim {
     }
 
     /// Cancels all drains.
-    pub fn end_drains(&mut self) {
+    pub(crate) fn end_drains(&mut self) {
         for name in SERVERS {
             let plan = nodes::cancel_drain(&self.world.view(), name).unwrap();
             self.world.commit(plan).expect("there is no concurrent writer");
@@ -54,7 +54,7 @@ impl Sim {
 
     /// A node begins a graceful shutdown: it reports that it is stopping, and stops its jobs. It stays registered until
     /// it crashes.
-    pub fn stop_node(&mut self) {
+    pub(crate) fn stop_node(&mut self) {
         let Some(node) = self.alive(&SERVERS) else { return };
         let plan = nodes::say_stopping(&self.world.view(), &node.me);
         self.send_now("say_stopping", &node, plan);
@@ -65,7 +65,7 @@ impl Sim {
 
     /// A client submits a run. There are few triggers, so that submissions collide. Some use another jar or reuse a job
     /// id.
-    pub fn submit(&mut self) {
+    pub(crate) fn submit(&mut self) {
         let Some(dispatcher) = self.alive(&DISPATCHERS) else { return };
         let view = self.view();
         let ready: Vec<_> = packages::packages(&view)
@@ -90,7 +90,7 @@ impl Sim {
         self.send("admit", &dispatcher, runs::admit_run(&view, &request), Effect::None);
     }
 
-    pub fn delete_run(&mut self) {
+    pub(crate) fn delete_run(&mut self) {
         let Some(dispatcher) = self.alive(&DISPATCHERS) else { return };
         let view = self.view();
         // Usually pick a run that exists.
@@ -104,7 +104,7 @@ impl Sim {
         self.send("delete", &dispatcher, runs::delete(&view, &request), Effect::None);
     }
 
-    pub fn cancel_job(&mut self) {
+    pub(crate) fn cancel_job(&mut self) {
         let Some(dispatcher) = self.alive(&DISPATCHERS) else { return };
         let view = self.view();
         // Usually pick a job that has an owner.
@@ -126,7 +126,7 @@ impl Sim {
     }
 
     /// A client cancels a running job, and the job's node sees the request before main() exits.
-    pub fn cancel_running(&mut self) {
+    pub(crate) fn cancel_running(&mut self) {
         let (Some(dispatcher), Some((job, node))) = (self.alive(&DISPATCHERS), self.some_running()) else {
             return;
         };
@@ -137,7 +137,7 @@ impl Sim {
     }
 
     /// An operator briefly drains a node that runs a job.
-    pub fn drain_running(&mut self) {
+    pub(crate) fn drain_running(&mut self) {
         let (Some(by), Some((_, node))) = (self.alive(&DISPATCHERS), self.some_running()) else { return };
         let name = &node.me.node;
         self.send_now("drain", &by, nodes::drain(&self.world.view(), name, NOW_MS, None));
@@ -149,7 +149,7 @@ impl Sim {
     }
 
     /// An operator force-cancels a job that is waiting for its lost node.
-    pub fn cancel_waiting(&mut self) {
+    pub(crate) fn cancel_waiting(&mut self) {
         let Some(dispatcher) = self.alive(&DISPATCHERS) else { return };
         let view = self.view();
         let all = jobs::jobs(&view).unwrap();
@@ -213,7 +213,7 @@ impl Sim {
     }
 
     /// A dispatcher adopts an orphaned run, and advances one of its own runs by a step.
-    pub fn drive_run(&mut self) {
+    pub(crate) fn drive_run(&mut self) {
         let Some(dispatcher) = self.alive(&DISPATCHERS) else { return };
         let view = self.view();
         let orphans = runs::orphans(&view).unwrap();
@@ -232,7 +232,7 @@ impl Sim {
     }
 
     /// A dispatcher takes the scheduler's next step for a job that has no owner.
-    pub fn drive_job(&mut self) {
+    pub(crate) fn drive_job(&mut self) {
         let Some(dispatcher) = self.alive(&DISPATCHERS) else { return };
         let view = self.view();
         let Some((job, found)) = self.pick(&jobs::ownerless(&view).unwrap()) else { return };
@@ -248,7 +248,7 @@ impl Sim {
         self.send("drive", &dispatcher, jobs::drive(&view, &request), Effect::None);
     }
 
-    pub fn claim(&mut self) {
+    pub(crate) fn claim(&mut self) {
         let Some(node) = self.alive(&SERVERS) else { return };
         // A node claims one job at a time, on the newest view, and knows the outcome before the next.
         let view = self.world.view();
@@ -259,12 +259,12 @@ impl Sim {
     }
 
     /// A random node advances each of its jobs by a step.
-    pub fn work(&mut self) {
+    pub(crate) fn work(&mut self) {
         let Some(node) = self.alive(&SERVERS) else { return };
         self.work_of(&node);
     }
 
-    pub fn work_of(&mut self, node: &Proc) {
+    pub(crate) fn work_of(&mut self, node: &Proc) {
         let view = self.view();
         self.recover_kept_attempts(&view, node);
         for (job, epoch) in owned(&view, node) {
@@ -449,7 +449,7 @@ impl Sim {
     }
 
     /// Forgets the main() processes whose exit the store has recorded.
-    pub fn reap(&mut self) {
+    pub(crate) fn reap(&mut self) {
         let view = self.world.view();
         let owner_of =
             |job: &JobId| view.get(&JobOwnerKey::new(job)).unwrap().map(|owner| owner.create_revision);

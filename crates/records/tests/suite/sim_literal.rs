@@ -14,7 +14,7 @@ use crate::world::{FIRST_EPOCH, PACKAGE_BYTES, content};
 
 /// Selects the operations that use the naive protocol.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct NaiveSteps {
+pub(crate) struct NaiveSteps {
     /// Create checks for a record and then writes its own. It later marks READY, or deletes, whichever record it finds.
     pub create: bool,
     /// A job checks for READY and then increments the usage count. A node deletes its copy when the count is zero.
@@ -23,7 +23,7 @@ pub struct NaiveSteps {
 
 /// Create, step 3: "if not exists then creates; if exists and node alive, or status not CREATING: already exists;
 /// remove existing record and create new".
-pub fn create(view: &View, request: Reserve, files: &str) -> Plan<()> {
+pub(crate) fn create(view: &View, request: Reserve, files: &str) -> Plan<()> {
     let key = UnitKey::new(&request.unit);
     let found = view.get(&key).unwrap();
     if let Some(found) = &found
@@ -66,7 +66,7 @@ pub fn create(view: &View, request: Reserve, files: &str) -> Plan<()> {
 }
 
 /// Create, step 3: "change metastorage record status to READY".
-pub fn ready(view: &View, unit: &UnitId) -> Plan<()> {
+pub(crate) fn ready(view: &View, unit: &UnitId) -> Plan<()> {
     let key = UnitKey::new(unit);
     let Some(mut found) = view.get(&key).unwrap() else { return Plan::already(()) };
     found.value.state = UnitState::Ready;
@@ -74,7 +74,7 @@ pub fn ready(view: &View, unit: &UnitId) -> Plan<()> {
 }
 
 /// Create, step 3: "otherwise remove it". Also deletes the package's copy records.
-pub fn forget(view: &View, unit: &UnitId) -> Plan<()> {
+pub(crate) fn forget(view: &View, unit: &UnitId) -> Plan<()> {
     let key = UnitKey::new(unit);
     let found = view.get(&key).unwrap();
     let txn = release_manifest(view, TxnBuilder::new().delete(&key), unit, found.as_ref());
@@ -85,7 +85,7 @@ pub fn forget(view: &View, unit: &UnitId) -> Plan<()> {
 }
 
 /// Remove, step 4 and 5.1: "check status; when some user code starts, increase usageCount".
-pub fn begin_use(view: &View, request: &BeginUse) -> Result<Plan<()>, Rejection> {
+pub(crate) fn begin_use(view: &View, request: &BeginUse) -> Result<Plan<()>, Rejection> {
     let unit = view.get(&UnitKey::new(&request.unit))?;
     if unit.is_none_or(|unit| unit.state != UnitState::Ready || unit.op != request.op) {
         return Err(Rejection::new(Class::UnitNotReady, "not READY"));
@@ -102,7 +102,7 @@ pub fn begin_use(view: &View, request: &BeginUse) -> Result<Plan<()>, Rejection>
 }
 
 /// Remove, step 6: "eventually usageCount will become zero; node must clean local resources then".
-pub fn dropped(view: &View, report: &CopyReport) -> Result<Plan<()>, Rejection> {
+pub(crate) fn dropped(view: &View, report: &CopyReport) -> Result<Plan<()>, Rejection> {
     if view.count(&uses_on(&report.unit, &report.me.node))? > 0 {
         return Err(Rejection::not_yet("in use"));
     }

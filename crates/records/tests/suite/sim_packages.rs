@@ -18,7 +18,7 @@ use crate::sim_disk::content_of;
 use crate::world::{NO_LEASE, NO_USES, Proc, content, reserve, unit};
 
 impl Sim {
-    pub fn create(&mut self) {
+    pub(crate) fn create(&mut self) {
         let Some(node) = self.alive(&SERVERS) else { return };
         let view = self.view();
         self.next += 1;
@@ -51,7 +51,7 @@ impl Sim {
         Some((view, key.unit, found))
     }
 
-    pub fn coordinate(&mut self) {
+    pub(crate) fn coordinate(&mut self) {
         let Some(node) = self.alive(&SERVERS) else { return };
         let Some((view, unit, found)) = self.random_package() else { return };
         self.coordinate_one(&view, &node, &unit, &found);
@@ -59,7 +59,7 @@ impl Sim {
 
     /// The coordinator advances its create by a step. A node with a complete copy takes over if the coordinator is
     /// lost.
-    pub fn coordinate_one(&mut self, view: &View, node: &Proc, unit: &UnitId, found: &Stored<Unit>) {
+    pub(crate) fn coordinate_one(&mut self, view: &View, node: &Proc, unit: &UnitId, found: &Stored<Unit>) {
         if found.state != UnitState::Creating {
             return;
         }
@@ -112,7 +112,7 @@ impl Sim {
     }
 
     /// A coordinator aborts a create that it is running, as after a disconnect or a timeout.
-    pub fn abort_create(&mut self) {
+    pub(crate) fn abort_create(&mut self) {
         let view = self.view();
         let creating = view.all::<UnitKey>().unwrap();
         let creating: Vec<_> =
@@ -157,7 +157,7 @@ impl Sim {
     }
 
     /// A random node updates its copy of a random package to match the package's record.
-    pub fn sync_copy(&mut self) {
+    pub(crate) fn sync_copy(&mut self) {
         let Some(node) = self.alive(&SERVERS) else { return };
         if self.one_in(8) {
             return self.discard_orphans(&node);
@@ -166,7 +166,7 @@ impl Sim {
         self.sync_copy_of(&view, &node, &unit, &found);
     }
 
-    pub fn sync_copy_of(&mut self, view: &View, node: &Proc, unit: &UnitId, found: &Stored<Unit>) {
+    pub(crate) fn sync_copy_of(&mut self, view: &View, node: &Proc, unit: &UnitId, found: &Stored<Unit>) {
         let op = &found.op;
         let is_target = found.targets.contains(&node.me.node);
         let copy = view.get(&CopyKey::new(unit, &node.me.node)).unwrap().filter(|copy| copy.op == *op);
@@ -252,7 +252,7 @@ impl Sim {
     }
 
     /// The node discards the copies whose operation no longer has a record.
-    pub fn discard_orphans(&mut self, node: &Proc) {
+    pub(crate) fn discard_orphans(&mut self, node: &Proc) {
         let now = self.world.view();
         let own = self.disk.iter().filter(|((on, _), _)| *on == node.me.node);
         let marked: Vec<_> =
@@ -266,7 +266,7 @@ impl Sim {
     }
 
     /// Corrupts a random copy, but never the last intact one, because no guarantee covers that case.
-    pub fn damage(&mut self) {
+    pub(crate) fn damage(&mut self) {
         let view = self.world.view();
         let Some((key, found)) = self.pick(&view.all::<UnitKey>().unwrap()) else { return };
         if found.state != UnitState::Ready || self.intact_copies(&key.unit, &found) < 2 {
@@ -287,7 +287,7 @@ impl Sim {
         }
     }
 
-    pub fn remove_package(&mut self) {
+    pub(crate) fn remove_package(&mut self) {
         let Some(dispatcher) = self.alive(&DISPATCHERS) else { return };
         let view = self.view();
         let id = self.units[self.random_below(self.units.len())];
@@ -305,7 +305,7 @@ impl Sim {
     }
 
     /// A dispatcher garbage-collects a private package that no job uses.
-    pub fn sweep(&mut self) {
+    pub(crate) fn sweep(&mut self) {
         let Some(by) = self.alive(&DISPATCHERS) else { return };
         let view = self.view();
         let private = view.all::<UnitKey>().unwrap().into_iter();
@@ -318,7 +318,7 @@ impl Sim {
         }
     }
 
-    pub fn reconcile(&mut self) {
+    pub(crate) fn reconcile(&mut self) {
         let Some(proc) = self.alive(&["n1", "n2", "n3", "d1", "d2"]) else { return };
         let Some((view, unit, found)) = self.random_package() else { return };
         self.reconcile_one(&view, &proc, &unit, &found);
@@ -328,7 +328,7 @@ impl Sim {
     /// dead nodes, finishes a removal, and garbage-collects a private package.
     ///
     /// It skips the abort half of the time, so that another node can take the create over.
-    pub fn reconcile_one(&mut self, view: &View, proc: &Proc, unit: &UnitId, found: &Stored<Unit>) {
+    pub(crate) fn reconcile_one(&mut self, view: &View, proc: &Proc, unit: &UnitId, found: &Stored<Unit>) {
         if self.one_in(2) {
             let plan = packages::coordinator_lost(view, unit, &found.op);
             self.send("coordinator_lost", proc, plan, Effect::None);

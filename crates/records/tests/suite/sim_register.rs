@@ -14,7 +14,7 @@ use crate::world::{PACKAGE_BYTES, Proc, content, reserve, unit};
 impl Sim {
     /// A user puts files into the package's directory on each node, or removes them. The nodes sometimes get different
     /// content.
-    pub fn put_user_files(&mut self, id: &str) {
+    pub(crate) fn put_user_files(&mut self, id: &str) {
         let id = unit(id);
         let equal = !self.one_in(5);
         for node in SERVERS {
@@ -33,7 +33,7 @@ impl Sim {
         }
     }
 
-    pub fn register(&mut self) {
+    pub(crate) fn register(&mut self) {
         let Some(node) = self.alive(&SERVERS) else { return };
         let view = self.view();
         self.next += 1;
@@ -54,7 +54,13 @@ impl Sim {
 
     /// The coordinator compares the digests that the nodes reported. It announces the manifest if they agree, and
     /// aborts otherwise.
-    pub fn compare_inspections(&mut self, view: &View, node: &Proc, unit: &UnitId, found: &Stored<Unit>) {
+    pub(crate) fn compare_inspections(
+        &mut self,
+        view: &View,
+        node: &Proc,
+        unit: &UnitId,
+        found: &Stored<Unit>,
+    ) {
         let (op, epoch) = (&found.op, found.epoch);
         let Ok(inspections) = packages::inspections(view, unit, op) else { return };
         let timed_out = !self.faults_disabled && self.one_in(20);
@@ -79,7 +85,7 @@ impl Sim {
     }
 
     /// Takes a target node's next step in a register. The node reads the current records before it touches a file.
-    pub fn register_on_target(&mut self, node: &Proc, unit: &UnitId, op: &str) {
+    pub(crate) fn register_on_target(&mut self, node: &Proc, unit: &UnitId, op: &str) {
         let now = self.world.view();
         let found = now.get(&UnitKey::new(unit)).unwrap();
         let Some(found) = found.filter(|found| found.op == op && found.state == UnitState::Creating) else {

@@ -16,7 +16,7 @@ const SETTLE_ROUNDS: usize = 60;
 
 impl Sim {
     /// Takes one random action on jobs, packages or processes. The more numbers an arm has, the likelier its action is.
-    pub fn step(&mut self) {
+    pub(crate) fn step(&mut self) {
         match self.random_below(40) {
             0 | 1 | 12 => self.create(),
             2..=5 => self.submit(),
@@ -135,14 +135,19 @@ impl Sim {
     }
 
     /// Sends a plan without any fault: it is applied at once, and the response arrives.
-    pub fn send_now<T>(&mut self, planner: &'static str, from: &Proc, plan: Result<Plan<T>, Rejection>) {
+    pub(crate) fn send_now<T>(
+        &mut self,
+        planner: &'static str,
+        from: &Proc,
+        plan: Result<Plan<T>, Rejection>,
+    ) {
         let faults_disabled = std::mem::replace(&mut self.faults_disabled, true);
         self.send(planner, from, plan, Effect::None);
         self.faults_disabled = faults_disabled;
     }
 
     /// Like `step`, but weighted towards package operations. Also checks the copy records against the disks.
-    pub fn package_step(&mut self) {
+    pub(crate) fn package_step(&mut self) {
         match self.random_below(48) {
             0 | 1 => self.create(),
             2 => self.register(),
@@ -181,7 +186,7 @@ impl Sim {
 
     /// Starts the processes that are down, and stops losing messages. The first rounds still partition and drain nodes.
     /// Panics unless all work in progress completes and leaves nothing behind.
-    pub fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         self.faults_disabled = true;
         self.end_drains();
         // A node that has begun a graceful shutdown stays registered until it crashes.

@@ -22,25 +22,25 @@ use records::testing::Caller;
 use records::{JobId, Plan, Rejection, TriggerId, UnitId, View, invariants, step_violations, testing};
 
 /// The size of every test package.
-pub const PACKAGE_BYTES: u64 = 3;
+pub(crate) const PACKAGE_BYTES: u64 = 3;
 /// The epoch of a package operation until another coordinator takes it over.
-pub const FIRST_EPOCH: u64 = 1;
+pub(crate) const FIRST_EPOCH: u64 = 1;
 /// The progress of a fetch that has just begun.
-pub const NO_BYTES_YET: u64 = 0;
+pub(crate) const NO_BYTES_YET: u64 = 0;
 /// The number of jobs that still run on a draining copy.
-pub const NO_USES: u64 = 0;
-pub const NO_LEASE: LeaseId = 0;
+pub(crate) const NO_USES: u64 = 0;
+pub(crate) const NO_LEASE: LeaseId = 0;
 /// The slots of a node, unless a test chooses another number.
-pub const DEFAULT_SLOTS: u32 = 4;
+pub(crate) const DEFAULT_SLOTS: u32 = 4;
 /// The time of a step whose time does not matter to the test, and a time after it.
-pub const NOW_MS: u64 = 0;
-pub const LATER_MS: u64 = 1;
+pub(crate) const NOW_MS: u64 = 0;
+pub(crate) const LATER_MS: u64 = 1;
 /// The random value from which the jitter of a restart delay is computed.
-pub const JITTER_SEED: u32 = 0;
+pub(crate) const JITTER_SEED: u32 = 0;
 
 /// Whether main() had created its job before it ended.
 #[derive(Clone, Copy, PartialEq)]
-pub enum Created {
+pub(crate) enum Created {
     Yes,
     No,
 }
@@ -48,7 +48,7 @@ pub enum Created {
 /// How often to check all invariants, which is slow because it parses every record. The changes that a transaction makes
 /// are always checked.
 #[derive(Clone, Copy, Default)]
-pub enum FullChecks {
+pub(crate) enum FullChecks {
     #[default]
     Always,
     EveryNthRevision(i64),
@@ -57,13 +57,13 @@ pub enum FullChecks {
 
 /// A registered process.
 #[derive(Debug, Clone)]
-pub struct Proc {
+pub(crate) struct Proc {
     pub me: NodeRef,
     pub lease: LeaseId,
 }
 
 #[derive(Clone, Default)]
-pub struct World {
+pub(crate) struct World {
     pub kv: MemKv,
     /// Skips the check that a transaction cannot be applied twice. The naive protocol in `sim_literal` needs this,
     /// because its transactions have no preconditions.
@@ -74,7 +74,7 @@ pub struct World {
 
 /// The identity whose permissions apply to a world's planners and transactions.
 #[derive(Clone)]
-pub enum Writer {
+pub(crate) enum Writer {
     Admin,
     Process(Caller),
 }
@@ -85,27 +85,27 @@ impl Default for Writer {
     }
 }
 
-pub fn unit(text: &str) -> UnitId {
+pub(crate) fn unit(text: &str) -> UnitId {
     text.parse().unwrap()
 }
 
-pub fn trigger(text: &str) -> TriggerId {
+pub(crate) fn trigger(text: &str) -> TriggerId {
     text.parse().unwrap()
 }
 
-pub fn job(number: u128) -> JobId {
+pub(crate) fn job(number: u128) -> JobId {
     JobId::from_random(number)
 }
 
 /// Returns the digest and the manifest of a package with one file. The digest is `digest-{name}`.
-pub fn content(name: &str) -> (String, Manifest) {
+pub(crate) fn content(name: &str) -> (String, Manifest) {
     let file =
         ManifestFile { path: "app.jar".into(), size: PACKAGE_BYTES, hash: name.into(), executable: false };
     (format!("digest-{name}"), Manifest { files: vec![file], holders: vec![], extra: Default::default() })
 }
 
 /// Returns the spec of a job that runs `app.jar` from the package `program`.
-pub fn spec(program: &PackageRef, parallelism: u32, restart: RestartStrategy) -> JobSpec {
+pub(crate) fn spec(program: &PackageRef, parallelism: u32, restart: RestartStrategy) -> JobSpec {
     JobSpec {
         engine: Default::default(),
         name: "app".into(),
@@ -125,19 +125,19 @@ pub fn spec(program: &PackageRef, parallelism: u32, restart: RestartStrategy) ->
 }
 
 /// Returns a client's request that specifies only the digest of its jar.
-pub fn stated(digest: &str) -> StatedRequest {
+pub(crate) fn stated(digest: &str) -> StatedRequest {
     StatedRequest { jar_digest: Some(digest.into()), ..StatedRequest::default() }
 }
 
 impl World {
-    pub fn view(&self) -> View {
+    pub(crate) fn view(&self) -> View {
         // Cache decoded records, because the checks read the same ones after every transaction.
         meta_client::testing::memo::enable();
         self.kv.snapshot().into()
     }
 
     /// Returns the same store with the permissions of a node, or of the dispatcher that hosts it.
-    pub fn on(&self, node: &Proc) -> Self {
+    pub(crate) fn on(&self, node: &Proc) -> Self {
         let registration = self.view().readable(&NodeKey::new(&node.me.node)).unwrap();
         if registration.is_some_and(|record| record.is_dispatcher()) {
             return Self { writer: Writer::default(), ..self.clone() };
@@ -146,7 +146,7 @@ impl World {
     }
 
     /// Returns the same store with the permissions of `metactl`.
-    pub fn as_admin(&self) -> Self {
+    pub(crate) fn as_admin(&self) -> Self {
         Self { writer: Writer::Admin, ..self.clone() }
     }
 
@@ -162,12 +162,12 @@ impl World {
     ///
     /// Also checks that the same transaction fails if it is sent again, which makes a retry after an unknown outcome
     /// safe.
-    pub fn apply(&self, txn: &Txn) -> Option<i64> {
+    pub(crate) fn apply(&self, txn: &Txn) -> Option<i64> {
         self.try_apply(txn).unwrap_or_else(|violations| panic!("{violations}"))
     }
 
     /// Like `apply`, but returns a violation instead of panicking.
-    pub fn try_apply(&self, txn: &Txn) -> Result<Option<i64>, String> {
+    pub(crate) fn try_apply(&self, txn: &Txn) -> Result<Option<i64>, String> {
         let txn = &match &self.writer {
             Writer::Admin => txn.clone(),
             Writer::Process(caller) => caller
@@ -204,7 +204,7 @@ impl World {
     }
 
     /// Commits a plan and returns its result, or `None` if a precondition failed.
-    pub fn commit<T>(&self, plan: Plan<T>) -> Option<T> {
+    pub(crate) fn commit<T>(&self, plan: Plan<T>) -> Option<T> {
         if plan.is_empty() {
             return Some(plan.into_result(self.view().revision()));
         }
@@ -213,7 +213,7 @@ impl World {
     }
 
     /// Runs the planner on the current view and commits its plan. Panics if either step fails.
-    pub fn must<T>(&self, planner: impl FnOnce(&View) -> Result<Plan<T>, Rejection>) -> T {
+    pub(crate) fn must<T>(&self, planner: impl FnOnce(&View) -> Result<Plan<T>, Rejection>) -> T {
         let plan = planner(&self.readable())
             .unwrap_or_else(|rejection| panic!("the planner rejected the request: {rejection}"));
         let before = self.view();
@@ -223,7 +223,10 @@ impl World {
     }
 
     /// Runs the planner on the current view and returns its rejection. Panics if the planner accepts the request.
-    pub fn rejection_of<T>(&self, planner: impl FnOnce(&View) -> Result<Plan<T>, Rejection>) -> Rejection {
+    pub(crate) fn rejection_of<T>(
+        &self,
+        planner: impl FnOnce(&View) -> Result<Plan<T>, Rejection>,
+    ) -> Rejection {
         match planner(&self.view()) {
             Err(rejection) => rejection,
             Ok(plan) => panic!("expected a rejection, got {plan:?}"),
@@ -231,7 +234,7 @@ impl World {
     }
 
     /// Starts a safe removal even if a schedule or a deployment holds the package, as releases up to 0.6.0 did.
-    pub fn remove_despite_holders(&self, unit: &UnitId) {
+    pub(crate) fn remove_despite_holders(&self, unit: &UnitId) {
         let key = records::keys::UnitKey::new(unit);
         let found = self.view().get(&key).unwrap().unwrap();
         let record =
@@ -249,27 +252,27 @@ impl World {
     }
 
     /// Registers a node that runs jobs.
-    pub fn server(&self, name: &str) -> Proc {
+    pub(crate) fn server(&self, name: &str) -> Proc {
         self.server_with_slots(name, DEFAULT_SLOTS)
     }
 
-    pub fn server_with_slots(&self, name: &str, slots: u32) -> Proc {
+    pub(crate) fn server_with_slots(&self, name: &str, slots: u32) -> Proc {
         self.start(name, &[Role::Jobmaster], slots)
     }
 
-    pub fn dispatcher(&self, name: &str) -> Proc {
+    pub(crate) fn dispatcher(&self, name: &str) -> Proc {
         self.start(name, &[Role::Dispatcher], 0)
     }
 
     /// Revokes the lease of a process, as if the process had died and its lease had expired.
-    pub fn kill(&self, proc: &Proc) {
+    pub(crate) fn kill(&self, proc: &Proc) {
         assert!(self.kv.revoke(proc.lease));
         let violations = invariants(&self.view());
         assert!(violations.is_empty(), "{violations:#?}");
     }
 
     /// Creates a READY package with one copy, on `coordinator`. `name` determines its content and its operation id.
-    pub fn package(&self, id: &str, coordinator: &Proc, name: &str) -> PackageRef {
+    pub(crate) fn package(&self, id: &str, coordinator: &Proc, name: &str) -> PackageRef {
         let intent = reserve(id, name, coordinator);
         let node = self.on(coordinator);
         node.must(|view| packages::reserve_package(view, &intent));
@@ -282,7 +285,7 @@ impl World {
 
     /// Does what a node does for a job that is placed on it: claims the job, records the use of its package and starts
     /// an attempt. Returns the owner's epoch.
-    pub fn launch(&self, id: &JobId, node: &Proc) -> i64 {
+    pub(crate) fn launch(&self, id: &JobId, node: &Proc) -> i64 {
         let world = self.on(node);
         let epoch = world.must(|view| testing::claim(view, id, &node.me, node.lease));
         world.must(|view| {
@@ -294,25 +297,25 @@ impl World {
     }
 
     /// Returns the slots of a live node.
-    pub fn slots_of(&self, node: &Proc) -> jobs::NodeSlots {
+    pub(crate) fn slots_of(&self, node: &Proc) -> jobs::NodeSlots {
         let view = self.view();
         let all = view.all::<records::keys::JobKey>().unwrap();
         let slots = jobs::count_slots(&view, all.iter().map(|(key, job)| (&key.job, &job.value)));
         slots.unwrap()[&node.me].clone()
     }
 
-    pub fn admit(&self, intent: &Admission) -> runs::Admitted {
+    pub(crate) fn admit(&self, intent: &Admission) -> runs::Admitted {
         self.must(|view| runs::admit_run(view, intent))
     }
 }
 
 /// Returns a stored record without the endless restart delay with which releases up to 0.6.0 held a job.
-pub fn without_hold(stored: &str) -> String {
+pub(crate) fn without_hold(stored: &str) -> String {
     stored.trim_end().replace(r#""pause_ms":9007199254740990,"#, "")
 }
 
 /// Returns a node record. Its work directory is the part of `boot` before the first hyphen.
-pub fn node(roles: &[Role], slots: u32, boot: &str) -> Node {
+pub(crate) fn node(roles: &[Role], slots: u32, boot: &str) -> Node {
     Node {
         roles: roles.to_vec(),
         rest_address: None,
@@ -332,7 +335,7 @@ pub fn node(roles: &[Role], slots: u32, boot: &str) -> Node {
 }
 
 /// Returns a request to create the package `id` on one node, with the operation id `op-{name}`.
-pub fn reserve(id: &str, name: &str, coordinator: &Proc) -> Reserve {
+pub(crate) fn reserve(id: &str, name: &str, coordinator: &Proc) -> Reserve {
     Reserve {
         unit: unit(id),
         op: format!("op-{name}"),
@@ -351,17 +354,17 @@ pub fn reserve(id: &str, name: &str, coordinator: &Proc) -> Reserve {
 }
 
 /// Returns a request to remove a package.
-pub fn remove_request(id: &str) -> Remove {
+pub(crate) fn remove_request(id: &str) -> Remove {
     Remove { unit: unit(id), op: None, reason: "removed".into() }
 }
 
 /// Returns the report that `proc` sends about its copy of a package.
-pub fn report(unit: &UnitId, op: &str, proc: &Proc) -> CopyReport {
+pub(crate) fn report(unit: &UnitId, op: &str, proc: &Proc) -> CopyReport {
     CopyReport { unit: unit.clone(), op: op.into(), me: proc.me.clone(), for_job: None }
 }
 
 /// Returns a request to record that `job` uses `package` on `proc`.
-pub fn begin(package: &PackageRef, job: &JobId, proc: &Proc) -> BeginUse {
+pub(crate) fn begin(package: &PackageRef, job: &JobId, proc: &Proc) -> BeginUse {
     BeginUse {
         unit: package.unit.clone(),
         op: package.op.clone(),
@@ -376,18 +379,18 @@ pub fn begin(package: &PackageRef, job: &JobId, proc: &Proc) -> BeginUse {
 }
 
 /// Returns a request to admit a run with the trigger `id`. Its jar has the digest `d`.
-pub fn admit_request(id: &str, job: JobId, program: &PackageRef, dispatcher: &Proc) -> Admission {
+pub(crate) fn admit_request(id: &str, job: JobId, program: &PackageRef, dispatcher: &Proc) -> Admission {
     let spec = spec(program, 1, RestartStrategy::OnContainerLoss);
     Admission::new(trigger(id), stated("d"), job, spec, dispatcher.me.clone(), dispatcher.lease)
 }
 
 /// Returns a request for the scheduler's next step on a job, such as placing or restarting it.
-pub fn drive_request(id: &JobId) -> jobs::Drive {
+pub(crate) fn drive_request(id: &JobId) -> jobs::Drive {
     jobs::Drive { job: id.clone(), waited_ms: 0, give_up_on: None, retention: 0, now_ms: 0 }
 }
 
 /// Returns the run that was already admitted for `trigger`, if any. The request is anonymous and has no options.
-pub fn lookup(
+pub(crate) fn lookup(
     view: &View,
     trigger: &TriggerId,
     stated: &StatedRequest,

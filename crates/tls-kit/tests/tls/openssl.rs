@@ -8,26 +8,26 @@ use tempfile::TempDir;
 use tls_kit::{Setting, Tls, TlsError, TlsOptions};
 
 /// A directory in which `openssl` runs.
-pub struct Openssl(TempDir);
+pub(crate) struct Openssl(TempDir);
 
 impl Openssl {
     /// If `openssl` is not installed, reports the calling test as skipped and returns `None`.
-    pub fn or_skip_test() -> Option<Self> {
+    pub(crate) fn or_skip_test() -> Option<Self> {
         if testkit::lacks_program("openssl") {
             return None;
         }
         Some(Self(TempDir::new().unwrap()))
     }
 
-    pub fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.0.path().join(name)
     }
 
-    pub fn read(&self, name: &str) -> String {
+    pub(crate) fn read(&self, name: &str) -> String {
         fs::read_to_string(self.path(name)).unwrap()
     }
 
-    pub fn write(&self, name: &str, content: impl AsRef<[u8]>) {
+    pub(crate) fn write(&self, name: &str, content: impl AsRef<[u8]>) {
         fs::write(self.path(name), content).unwrap();
     }
 
@@ -39,12 +39,12 @@ impl Openssl {
     }
 
     /// Runs `openssl` with the arguments in `line`, and returns its stdout. Panics if it fails.
-    pub fn run(&self, line: &str) -> String {
+    pub(crate) fn run(&self, line: &str) -> String {
         self.try_run(line).unwrap_or_else(|error| panic!("openssl {line}: {error}"))
     }
 
     /// Loads `tls.crt` and `tls.key`, with `ca.crt` as the CA file.
-    pub fn load(&self) -> Result<Tls, TlsError> {
+    pub(crate) fn load(&self) -> Result<Tls, TlsError> {
         let mut options = TlsOptions::default();
         let setting = |name| Setting::new(name, self.path(name));
         options.cert = setting("tls.crt");
@@ -56,7 +56,7 @@ impl Openssl {
 
     /// Writes the files that [`Self::load`] reads. `chain` lists certificates from the root to the leaf, separated by
     /// `>`. `testdata/chains.txt` explains the words that describe each one.
-    pub fn write_chain(&self, chain: &str) {
+    pub(crate) fn write_chain(&self, chain: &str) {
         let (mut trusted, mut presented) = (String::new(), String::new());
         let last = chain.matches('>').count();
         for (index, words) in chain.split('>').enumerate() {

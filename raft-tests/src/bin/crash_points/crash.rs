@@ -28,7 +28,7 @@ use crate::{client, requests};
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Runs the point on the cluster in `world`, and starts a cluster if there is none.
-pub async fn crash(world: &mut Option<World>, point: Point) -> PointResult {
+pub(crate) async fn crash(world: &mut Option<World>, point: Point) -> PointResult {
     let started = Instant::now();
     let outcome = match run_point(world, point).await {
         Ok(outcome) => Ok(outcome),

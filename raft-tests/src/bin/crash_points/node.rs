@@ -26,9 +26,9 @@ use crate::trap::When::After;
 use crate::trap::{Trap, TrapAction, TrapKv};
 
 /// Short, so that a dead node is detected soon.
-pub const LEASE_TTL: Duration = Duration::from_secs(3);
+pub(crate) const LEASE_TTL: Duration = Duration::from_secs(3);
 
-pub async fn run(arguments: &[String]) -> Result<()> {
+pub(crate) async fn run(arguments: &[String]) -> Result<()> {
     let [name, endpoints, work_dir, java, cert_dir] = arguments else {
         bail!("usage: node NAME ENDPOINTS WORK-DIR JAVA CERTIFICATES")
     };

@@ -16,7 +16,7 @@ use crate::checks::{Disk, TIMEOUT};
 use crate::client::Target;
 
 /// A running node. Dropping it kills the process.
-pub struct NodeProcess {
+pub(crate) struct NodeProcess {
     name: String,
     work_dir: PathBuf,
     target: Target, // The node's address, and a client for its package API.
@@ -27,7 +27,7 @@ pub struct NodeProcess {
 
 impl NodeProcess {
     /// Starts a node with the directory and certificate of the cluster's node `name`, and waits until it has registered.
-    pub async fn start(name: &str, cluster: &Cluster) -> Result<Self> {
+    pub(crate) async fn start(name: &str, cluster: &Cluster) -> Result<Self> {
         let dir = cluster.path();
         let urls: Vec<_> = cluster.endpoints.iter().map(|endpoint| cluster.url(endpoint)).collect();
         let work_dir = dir.join(name).join("work");
@@ -51,29 +51,29 @@ impl NodeProcess {
         Ok(node)
     }
 
-    pub fn target(&self) -> Target {
+    pub(crate) fn target(&self) -> Target {
         self.target.clone()
     }
 
-    pub fn disk(&self) -> Disk<'_> {
+    pub(crate) fn disk(&self) -> Disk<'_> {
         Disk { node: &self.name, work_dir: &self.work_dir }
     }
 
     /// Makes the node pause at the crash point with this index in `points::points()`.
-    pub async fn set_trap(&mut self, index: usize) -> Result<()> {
+    pub(crate) async fn set_trap(&mut self, index: usize) -> Result<()> {
         self.stdin.write_all(format!("trap {index}\n").as_bytes()).await?;
         self.expect_line("armed").await.map(drop)
     }
 
-    pub async fn wait_until_paused(&mut self) -> Result<()> {
+    pub(crate) async fn wait_until_paused(&mut self) -> Result<()> {
         self.expect_line("sprung").await.map(drop)
     }
 
-    pub async fn resume(&mut self) -> Result<()> {
+    pub(crate) async fn resume(&mut self) -> Result<()> {
         Ok(self.stdin.write_all(b"go\n").await?)
     }
 
-    pub async fn kill(&mut self) -> Result<()> {
+    pub(crate) async fn kill(&mut self) -> Result<()> {
         ensure!(self.process.try_wait()?.is_none(), "node {} exited before it was killed", self.name);
         Ok(self.process.kill().await?)
     }

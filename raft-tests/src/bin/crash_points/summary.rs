@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::points::{Outcome, Point};
 
-pub struct PointResult {
+pub(crate) struct PointResult {
     /// `None` for the final check of a cluster, after its last point.
     pub point: Option<Point>,
     /// The package's outcome, or the failure.
@@ -16,7 +16,7 @@ pub struct PointResult {
 
 impl PointResult {
     /// Reports that the nodes still held unused package files after a cluster's last point.
-    pub fn final_check_failed(error: anyhow::Error) -> Self {
+    pub(crate) fn final_check_failed(error: anyhow::Error) -> Self {
         Self { point: None, outcome: Err(format!("{error:#}")), duration: Duration::ZERO }
     }
 }
@@ -28,7 +28,7 @@ struct Counts {
     failed: usize,
 }
 
-pub struct Summary {
+pub(crate) struct Summary {
     started: Instant,
     planned: usize,
     completed: usize,
@@ -38,7 +38,7 @@ pub struct Summary {
 }
 
 impl Summary {
-    pub fn new(points: &[Point]) -> Self {
+    pub(crate) fn new(points: &[Point]) -> Self {
         Self {
             started: Instant::now(),
             planned: points.len(),
@@ -48,7 +48,7 @@ impl Summary {
         }
     }
 
-    pub fn add(&mut self, result: PointResult) {
+    pub(crate) fn add(&mut self, result: PointResult) {
         let Some(point) = result.point else {
             self.errors.extend(result.outcome.err());
             return;
@@ -76,11 +76,11 @@ impl Summary {
         }
     }
 
-    pub fn passed(&self) -> bool {
+    pub(crate) fn passed(&self) -> bool {
         self.errors.is_empty() && self.completed == self.planned && self.planned > 0
     }
 
-    pub fn print(&self) {
+    pub(crate) fn print(&self) {
         println!(
             "\n| operation | killed | READY everywhere | rolled back everywhere | failed |\n|---|---|---|---|---|"
         );

@@ -19,7 +19,7 @@ use crate::node_process::NodeProcess;
 use crate::requests;
 
 /// The node that coordinates each package operation, and the *target* node, which receives a copy of the package.
-pub const NODES: [&str; 2] = ["jobmaster-1", "jobmaster-2"];
+pub(crate) const NODES: [&str; 2] = ["jobmaster-1", "jobmaster-2"];
 /// How long the dispatcher waits before it rolls back a package whose coordinator died while creating it. It is long
 /// enough for the surviving node to complete the package first.
 const ROLLBACK_GRACE: &str = "2s";
@@ -30,7 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const GC_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The cluster under test. Dropping it stops all processes.
-pub struct World {
+pub(crate) struct World {
     pub kv: Arc<dyn Kv>,
     /// A second dispatcher, which has a record in the store but no process. The test submits jobs in its name.
     pub dispatcher: NodeRef,
@@ -41,7 +41,7 @@ pub struct World {
 }
 
 impl World {
-    pub async fn start() -> Result<Self> {
+    pub(crate) async fn start() -> Result<Self> {
         // The real dispatcher places jobs and rolls back abandoned creates. It stores no packages.
         let cluster =
             Cluster::start(&ClusterOptions::new(3, 1, NODES.len()).set("icp.grace", ROLLBACK_GRACE));
@@ -60,12 +60,12 @@ impl World {
         Ok(Self { kv, dispatcher, dispatcher_lease, coordinator, target_node, cluster })
     }
 
-    pub async fn restart_node(&self, name: &str) -> Result<NodeProcess> {
+    pub(crate) async fn restart_node(&self, name: &str) -> Result<NodeProcess> {
         NodeProcess::start(name, &self.cluster).await
     }
 
     /// Kills the store's leader, and returns the replica's name.
-    pub fn kill_leader(&self) -> Result<String> {
+    pub(crate) fn kill_leader(&self) -> Result<String> {
         let endpoint = self.cluster.kill_leader();
         match self.cluster.endpoints.iter().position(|address| *address == endpoint) {
             Some(index) => Ok(format!("replica-{}", index + 1)),
@@ -73,16 +73,16 @@ impl World {
         }
     }
 
-    pub fn disks(&self) -> [Disk<'_>; 2] {
+    pub(crate) fn disks(&self) -> [Disk<'_>; 2] {
         [&self.coordinator, &self.target_node].map(NodeProcess::disk)
     }
 
     /// Loads all records. Fails while the store has no leader.
-    pub async fn view(&self) -> Result<View> {
+    pub(crate) async fn view(&self) -> Result<View> {
         Ok(View::load(&*self.kv, Scope::everything().and_indexes()).await?)
     }
 
-    pub async fn wait_until(&self, what: &str, condition: impl Fn(&View) -> bool) -> Result<()> {
+    pub(crate) async fn wait_until(&self, what: &str, condition: impl Fn(&View) -> bool) -> Result<()> {
         let poll = async {
             loop {
                 // The next poll retries a failed read.
@@ -101,14 +101,14 @@ impl World {
         Ok(())
     }
 
-    pub fn doctor(&self) -> Result<()> {
+    pub(crate) fn doctor(&self) -> Result<()> {
         let output = self.cluster.ctl().run(&["doctor"]); // The cluster's consistency check.
         let text = String::from_utf8_lossy(&output.stdout);
         ensure!(output.status.success(), "metactl doctor: {text}{}", String::from_utf8_lossy(&output.stderr));
         Ok(())
     }
 
-    pub async fn wait_for_blob_collection(&self) -> Result<()> {
+    pub(crate) async fn wait_for_blob_collection(&self) -> Result<()> {
         let blobs = || self.disks().map(|disk| checks::tree(&disk.work_dir.join("icp-store/blobs"))).concat();
         let poll = async {
             while !blobs().is_empty() {

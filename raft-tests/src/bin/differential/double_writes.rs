@@ -16,7 +16,7 @@ struct Writes<'a> {
 }
 
 /// True if etcd may overlook that the transaction writes a key twice.
-pub fn writes_twice(txn: &pb::TxnRequest) -> bool {
+pub(crate) fn writes_twice(txn: &pb::TxnRequest) -> bool {
     [&txn.success, &txn.failure].into_iter().any(|branch| branch_writes_twice(branch))
 }
 

@@ -17,7 +17,7 @@ use crate::server::{Call, CallResult, Reply};
 /// Number of keys. It is small because etcd's sort is unstable above twelve keys.
 const KEYS: u8 = 10;
 /// Every stream watches this key, so that it always has a watch and gets progress notifications.
-pub const ANCHOR_KEY: &str = "~anchor";
+pub(crate) const ANCHOR_KEY: &str = "~anchor";
 const LEASE_ID_COUNT: i64 = 8;
 /// Outlasts the test, because the two stores would expire a lease at different times.
 const LEASE_TTL_SECONDS: i64 = 100_000;
@@ -25,7 +25,7 @@ const LEASE_TTL_SECONDS: i64 = 100_000;
 const EDGE_CASE_PROBABILITY: f64 = 0.01;
 const MAX_TXN_DEPTH: u32 = 3;
 
-pub struct Generator {
+pub(crate) struct Generator {
     rng: StdRng,
     /// Follow-up calls, which are sent before any new random call.
     queued: VecDeque<Call>,
@@ -37,7 +37,7 @@ pub struct Generator {
 }
 
 impl Generator {
-    pub fn new(seed: u64) -> Self {
+    pub(crate) fn new(seed: u64) -> Self {
         Self {
             rng: StdRng::seed_from_u64(seed),
             queued: VecDeque::new(),
@@ -47,13 +47,13 @@ impl Generator {
         }
     }
 
-    pub fn observe(&mut self, response: &CallResult) {
+    pub(crate) fn observe(&mut self, response: &CallResult) {
         if let Some(revision) = response.as_ref().ok().and_then(Reply::revision) {
             self.revision = revision;
         }
     }
 
-    pub fn next_call(&mut self) -> Call {
+    pub(crate) fn next_call(&mut self) -> Call {
         if let Some(call) = self.queued.pop_front() {
             return call;
         }

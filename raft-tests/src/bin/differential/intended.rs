@@ -22,7 +22,7 @@ const INTENDED: &[(&str, Normalize)] = &[
 ];
 
 /// Lists the intended differences between two responses. Returns `None` if the responses also differ in another way.
-pub fn explain(call: &Call, etcd: &CallResult, ours: &CallResult) -> Option<Vec<&'static str>> {
+pub(crate) fn explain(call: &Call, etcd: &CallResult, ours: &CallResult) -> Option<Vec<&'static str>> {
     if etcd == ours {
         return Some(Vec::new());
     }

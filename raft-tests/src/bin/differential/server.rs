@@ -18,7 +18,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A request that is sent to both stores.
 #[derive(Debug, Clone)]
-pub enum Call {
+pub(crate) enum Call {
     Range(pb::RangeRequest),
     RangeStream(pb::RangeRequest),
     Put(pb::PutRequest),
@@ -47,7 +47,7 @@ pub enum Call {
 
 /// A response without its server-specific fields: ids, terms and times.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Reply {
+pub(crate) enum Reply {
     Range(pb::RangeResponse),
     Put(pb::PutResponse),
     DeleteRange(pb::DeleteRangeResponse),
@@ -66,7 +66,7 @@ pub enum Reply {
 }
 
 impl Reply {
-    pub fn revision(&self) -> Option<i64> {
+    pub(crate) fn revision(&self) -> Option<i64> {
         let header = match self {
             Self::Range(r) => &r.header,
             Self::Put(r) => &r.header,
@@ -88,9 +88,9 @@ impl Reply {
 }
 
 /// A response, or an error's gRPC code and message.
-pub type CallResult = Result<Reply, (tonic::Code, String)>;
+pub(crate) type CallResult = Result<Reply, (tonic::Code, String)>;
 
-pub struct Server {
+pub(crate) struct Server {
     kv: KvClient<Channel>,
     lease: LeaseClient<Channel>,
     cluster: ClusterClient<Channel>,
@@ -114,7 +114,7 @@ fn normalize_header(header: &mut Option<pb::ResponseHeader>) {
 }
 
 impl Server {
-    pub async fn connect(address: &str) -> Result<Self> {
+    pub(crate) async fn connect(address: &str) -> Result<Self> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))?.tcp_nodelay(true);
         let channel = endpoint.connect().await.with_context(|| format!("connecting to {address}"))?;
         Ok(Self {
@@ -127,7 +127,7 @@ impl Server {
     }
 
     /// Sends the call. A timeout is returned as an error.
-    pub async fn call(&mut self, call: &Call) -> CallResult {
+    pub(crate) async fn call(&mut self, call: &Call) -> CallResult {
         let response = tokio::time::timeout(CALL_TIMEOUT, self.send(call)).await;
         let response =
             response.unwrap_or_else(|_| Err(Status::unknown(format!("no response in {CALL_TIMEOUT:?}"))));

@@ -24,10 +24,10 @@ const PROGRESS_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const ALL_WATCHES: i64 = -1;
 
 /// What each watch has delivered, in order, by watch id.
-pub type EventsByWatch = BTreeMap<i64, Vec<Delivery>>;
+pub(crate) type EventsByWatch = BTreeMap<i64, Vec<Delivery>>;
 
 #[derive(Debug, Clone, PartialEq)]
-pub enum Delivery {
+pub(crate) enum Delivery {
     /// The revision at which the watch was created, and the reason if it was rejected.
     Created(i64, String),
     /// The compact revision and the reason of a cancellation.
@@ -37,7 +37,7 @@ pub enum Delivery {
     Violation(String),
 }
 
-pub struct WatchStream {
+pub(crate) struct WatchStream {
     client: WatchClient<Channel>,
     stream: Option<(mpsc::Sender<pb::WatchRequest>, Streaming<pb::WatchResponse>)>,
     delivered: EventsByWatch,
@@ -57,7 +57,7 @@ struct Position {
 }
 
 impl WatchStream {
-    pub fn new(channel: Channel) -> Self {
+    pub(crate) fn new(channel: Channel) -> Self {
         let client = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
         Self {
             client,
@@ -70,7 +70,7 @@ impl WatchStream {
     }
 
     /// Opens a new stream with a watch on `ANCHOR_KEY`, because a stream without watches gets no progress notifications.
-    pub async fn open(&mut self) -> Result<EventsByWatch, Status> {
+    pub(crate) async fn open(&mut self) -> Result<EventsByWatch, Status> {
         let (sender, receiver) = mpsc::channel(1);
         let anchor = pb::WatchCreateRequest { key: ANCHOR_KEY.into(), ..Default::default() };
         // The call returns only after the server's first response, so queue the request before it.
@@ -86,14 +86,14 @@ impl WatchStream {
     }
 
     /// Creates a watch, and waits for the response, so that the watch starts at the same revision on both stores.
-    pub async fn create(&mut self, request: &pb::WatchCreateRequest) -> Result<EventsByWatch, Status> {
+    pub(crate) async fn create(&mut self, request: &pb::WatchCreateRequest) -> Result<EventsByWatch, Status> {
         self.send(RequestUnion::CreateRequest(request.clone())).await?;
         self.read_until(|response| response.created).await?;
         Ok(EventsByWatch::new()) // A later `collect_events` returns the deliveries.
     }
 
     /// Reads all pending events, and then cancels the watch.
-    pub async fn cancel(&mut self, id: i64) -> Result<EventsByWatch, Status> {
+    pub(crate) async fn cancel(&mut self, id: i64) -> Result<EventsByWatch, Status> {
         let pending = self.collect_events().await?;
         let is_open = self.positions.contains_key(&id);
         self.send(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: id })).await?;
@@ -104,7 +104,7 @@ impl WatchStream {
     }
 
     /// Reads until a progress notification shows that all watches have caught up, and returns what they delivered.
-    pub async fn collect_events(&mut self) -> Result<EventsByWatch, Status> {
+    pub(crate) async fn collect_events(&mut self) -> Result<EventsByWatch, Status> {
         loop {
             self.cancel_compacted().await?;
             self.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await?;

@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process};
 const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-pub struct Replica {
+pub(crate) struct Replica {
     name: String,
     pub client_address: String,
     peer_address: String,
@@ -35,7 +35,7 @@ impl Drop for Replica {
 
 impl Replica {
     /// Configures the members of a cluster in `dir`, without starting them.
-    pub fn cluster(count: usize, dir: &Path) -> anyhow::Result<Vec<Self>> {
+    pub(crate) fn cluster(count: usize, dir: &Path) -> anyhow::Result<Vec<Self>> {
         // Each replica gets a client port and a peer port. All listeners stay open until the end, so the ports differ.
         let ports =
             (0..2 * count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<Vec<_>, _>>()?;
@@ -63,7 +63,7 @@ impl Replica {
     }
 
     /// Starts the `metastored` in the directory `binaries`.
-    pub fn start(&mut self, binaries: &Path) -> anyhow::Result<()> {
+    pub(crate) fn start(&mut self, binaries: &Path) -> anyhow::Result<()> {
         let log = File::options().create(true).append(true).open(self.log_path())?;
         let mut command = Command::new(binaries.join("metastored"));
         command.arg("replica");
@@ -84,7 +84,7 @@ impl Replica {
     }
 
     /// Fails if the process has exited unexpectedly.
-    pub fn ensure_running(&mut self) -> anyhow::Result<()> {
+    pub(crate) fn ensure_running(&mut self) -> anyhow::Result<()> {
         let exit = self.process.as_mut().map(Child::try_wait).transpose()?.flatten();
         exit.map_or(Ok(()), |status| {
             bail!("{} exited with {status}: see {}", self.name, self.log_path().display())
@@ -92,7 +92,7 @@ impl Replica {
     }
 
     /// Sends SIGTERM, and requires a clean exit.
-    pub async fn stop(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn stop(&mut self) -> anyhow::Result<()> {
         self.ensure_running()?;
         let process = self.process.as_ref().context("the replica was not started")?;
         kill_process(Pid::from_child(process), Signal::TERM)?;
@@ -101,7 +101,7 @@ impl Replica {
         Ok(())
     }
 
-    pub fn kill(&mut self) -> anyhow::Result<()> {
+    pub(crate) fn kill(&mut self) -> anyhow::Result<()> {
         self.ensure_running()?;
         let mut process = self.process.take().context("the replica was not started")?;
         process.kill()?;
@@ -125,7 +125,11 @@ impl Replica {
 
     /// Starts an old version, which must reject the data. Returns its error message, which must name the data's format
     /// version (feature level) and `old_max_level`, the highest one that the old version reads.
-    pub async fn expect_data_rejected(&mut self, old: &Path, old_max_level: u32) -> anyhow::Result<String> {
+    pub(crate) async fn expect_data_rejected(
+        &mut self,
+        old: &Path,
+        old_max_level: u32,
+    ) -> anyhow::Result<String> {
         let log_start = std::fs::read(self.log_path())?.len();
         self.start(old)?;
         let status = self.wait_for_exit().await?;

@@ -16,13 +16,13 @@ use crate::writer::{PREFIX, Writer};
 const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub struct Store {
+pub(crate) struct Store {
     addresses: Vec<String>,
     replicas: Vec<EtcdKv>, // One client for each replica, without failover.
 }
 
 impl Store {
-    pub fn new(replicas: &[Replica]) -> anyhow::Result<Self> {
+    pub(crate) fn new(replicas: &[Replica]) -> anyhow::Result<Self> {
         let addresses: Vec<String> = replicas.iter().map(|replica| replica.client_address.clone()).collect();
         let connect = |address| EtcdKv::connect([address], EtcdOptions::default());
         let replicas = addresses.iter().map(connect).collect::<Result<_, _>>()?;
@@ -30,14 +30,14 @@ impl Store {
     }
 
     /// Returns a client that fails over between all replicas.
-    pub fn client(&self) -> anyhow::Result<EtcdKv> {
+    pub(crate) fn client(&self) -> anyhow::Result<EtcdKv> {
         // Longer than an election on a busy machine.
         let options = EtcdOptions { call_timeout: TIMEOUT / 2, ..EtcdOptions::default() };
         Ok(EtcdKv::connect(&self.addresses, options)?)
     }
 
     /// Waits until each replica serves a linearizable read.
-    pub async fn wait_until_all_serve(&self, processes: &mut [Replica]) -> anyhow::Result<()> {
+    pub(crate) async fn wait_until_all_serve(&self, processes: &mut [Replica]) -> anyhow::Result<()> {
         let deadline = Instant::now() + TIMEOUT;
         for (replica, process) in self.replicas.iter().zip(processes) {
             while let Err(error) = replica.range(RangeRequest::get("any")).await {
@@ -51,7 +51,7 @@ impl Store {
 
     /// Checks that all replicas have the same keys at one revision, and at least one key for each write that the
     /// store has acknowledged. Returns the number of keys.
-    pub async fn check_consistency(&self, writer: &Writer) -> anyhow::Result<usize> {
+    pub(crate) async fn check_consistency(&self, writer: &Writer) -> anyhow::Result<usize> {
         let acknowledged = writer.next_acknowledged().await?;
         let newest = self.replicas[0].range(RangeRequest::get("any")).await?.revision;
         let mut first = None;
@@ -69,7 +69,7 @@ impl Store {
         Ok(keys.len())
     }
 
-    pub fn check_metactl(&self, binaries: &Path) -> anyhow::Result<()> {
+    pub(crate) fn check_metactl(&self, binaries: &Path) -> anyhow::Result<()> {
         let mut command = Command::new(binaries.join("metactl"));
         command.args(["--endpoints", &self.addresses.join(","), "get", "--prefix", PREFIX, "--limit", "1"]);
         let output = command.output().with_context(|| format!("starting {command:?}"))?;
@@ -99,7 +99,7 @@ impl Store {
     }
 
     /// Overwrites one key through `replica`, so that the running replicas write a checkpoint and purge their Raft logs.
-    pub async fn fill_log(&self, replica: usize) -> anyhow::Result<()> {
+    pub(crate) async fn fill_log(&self, replica: usize) -> anyhow::Result<()> {
         let request =
             PutRequest { key: "filler".into(), value: vec![0; 64 << 10].into(), ..PutRequest::default() };
         for _ in 0..100 {
@@ -109,7 +109,7 @@ impl Store {
         Ok(())
     }
 
-    pub async fn move_leader(&self, target: usize) -> anyhow::Result<()> {
+    pub(crate) async fn move_leader(&self, target: usize) -> anyhow::Result<()> {
         let leader = self.leader().await?;
         let target_id = self.status(target).await?.header.unwrap_or_default().member_id;
         let mut client = MaintenanceClient::connect(format!("http://{}", self.addresses[leader])).await?;
@@ -118,7 +118,7 @@ impl Store {
     }
 
     /// Polls the first `count` replicas for `duration`, and returns the highest feature level (format version) seen.
-    pub async fn highest_level_within(&self, count: usize, duration: Duration) -> anyhow::Result<u32> {
+    pub(crate) async fn highest_level_within(&self, count: usize, duration: Duration) -> anyhow::Result<u32> {
         let (deadline, mut highest) = (Instant::now() + duration, 0);
         while Instant::now() < deadline {
             for replica in 0..count {
@@ -129,7 +129,7 @@ impl Store {
         Ok(highest)
     }
 
-    pub async fn wait_for_level(&self, level: u32) -> anyhow::Result<()> {
+    pub(crate) async fn wait_for_level(&self, level: u32) -> anyhow::Result<()> {
         let deadline = Instant::now() + TIMEOUT;
         for replica in 0..self.replicas.len() {
             loop {

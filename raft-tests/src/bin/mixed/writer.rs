@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 
 use crate::store::Store;
 
-pub const PREFIX: &str = "mixed/";
+pub(crate) const PREFIX: &str = "mixed/";
 const LEASED_KEY: &str = "leased";
 const LEASE_ID: i64 = 77;
 const LEASE_TTL: Duration = Duration::from_secs(10);
@@ -22,7 +22,7 @@ const PAUSE: Duration = Duration::from_millis(5);
 /// Timeout of a write, including its retries.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-pub struct Writer {
+pub(crate) struct Writer {
     acknowledged: Arc<AtomicUsize>,
     stop: Arc<AtomicBool>,
     retries_allowed: Arc<AtomicBool>,
@@ -30,7 +30,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    pub async fn start(store: &Store) -> anyhow::Result<Self> {
+    pub(crate) async fn start(store: &Store) -> anyhow::Result<Self> {
         let client = store.client()?;
         client.lease_grant(LEASE_ID, LEASE_TTL).await?;
         let key = PutRequest { key: LEASED_KEY.into(), lease: LEASE_ID, ..PutRequest::default() };
@@ -46,12 +46,12 @@ impl Writer {
         Ok(Self { acknowledged, stop, retries_allowed, task })
     }
 
-    pub fn allow_retries(&self, allow: bool) {
+    pub(crate) fn allow_retries(&self, allow: bool) {
         self.retries_allowed.store(allow, Ordering::SeqCst);
     }
 
     /// Waits until the store acknowledges another write, and returns the number of acknowledged writes.
-    pub async fn next_acknowledged(&self) -> anyhow::Result<usize> {
+    pub(crate) async fn next_acknowledged(&self) -> anyhow::Result<usize> {
         let (before, deadline) = (self.acknowledged.load(Ordering::SeqCst), Instant::now() + TIMEOUT);
         loop {
             let total = self.acknowledged.load(Ordering::SeqCst);
@@ -66,7 +66,7 @@ impl Writer {
 
     /// Stops writing, and checks that each acknowledged write was applied exactly once and that the lease survived.
     /// Returns the number of writes.
-    pub async fn stop(self, store: &Store) -> anyhow::Result<usize> {
+    pub(crate) async fn stop(self, store: &Store) -> anyhow::Result<usize> {
         self.stop.store(true, Ordering::SeqCst);
         self.task.await??;
         let acknowledged = self.acknowledged.load(Ordering::SeqCst);

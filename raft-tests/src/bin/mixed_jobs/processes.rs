@@ -9,18 +9,18 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use testkit::{Cluster, ClusterOptions, eventually};
 
-pub const TIMEOUT: Duration = Duration::from_secs(90);
-pub const DISPATCHERS: [&str; 2] = ["dispatcher-1", "dispatcher-2"];
-pub const NODES: [&str; 2] = ["jobmaster-1", "jobmaster-2"];
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(90);
+pub(crate) const DISPATCHERS: [&str; 2] = ["dispatcher-1", "dispatcher-2"];
+pub(crate) const NODES: [&str; 2] = ["jobmaster-1", "jobmaster-2"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Version {
+pub(crate) enum Version {
     Old,
     New,
 }
 
 /// One replica, [`DISPATCHERS`] and [`NODES`].
-pub struct Processes {
+pub(crate) struct Processes {
     pub cluster: Cluster,
     /// The directories with the binaries of the two versions.
     old: PathBuf,
@@ -31,7 +31,7 @@ pub struct Processes {
 
 impl Processes {
     /// Starts every process with the old version.
-    pub fn start(old: &Path, new: &Path) -> Self {
+    pub(crate) fn start(old: &Path, new: &Path) -> Self {
         let java = testkit::sandbox::readable_directory();
         let options = ClusterOptions::new(1, DISPATCHERS.len(), NODES.len())
             .set("engine.process.java", testkit::fake_java::write(java.path()).display().to_string())
@@ -49,7 +49,7 @@ impl Processes {
     }
 
     /// Stops all the named processes, in reverse order, and then starts each with the given version.
-    pub fn replace(&mut self, changes: &[(&str, Version)]) {
+    pub(crate) fn replace(&mut self, changes: &[(&str, Version)]) {
         for (name, _) in changes.iter().rev() {
             let pid = self.cluster.pids[*name];
             let process = i32::try_from(pid).ok().and_then(Pid::from_raw).expect("a process id is positive");
@@ -81,12 +81,12 @@ impl Processes {
         if status.success() { Ok(stdout) } else { Err(format!("metactl {arguments:?}: {stdout}{stderr}")) }
     }
 
-    pub fn ctl(&self, version: Version, arguments: &[&str]) -> String {
+    pub(crate) fn ctl(&self, version: Version, arguments: &[&str]) -> String {
         self.run_ctl(version, arguments).unwrap_or_else(|error| panic!("{error}"))
     }
 
     /// Waits until the job indexes are marked as complete, and `metactl doctor` finds no problem.
-    pub fn check_indexes(&self) {
+    pub(crate) fn check_indexes(&self) {
         eventually(TIMEOUT, "the indexes are complete", || {
             let status = self.run_ctl(Version::New, &["get", "/job-index-status/", "--prefix"])?;
             if status.contains("verified") { Ok(()) } else { Err(format!("{self}: {status}")) }

@@ -8,7 +8,7 @@ use testkit::{Rest, eventually_async};
 
 use crate::processes::{DISPATCHERS, NODES, Processes, TIMEOUT, Version};
 
-pub struct Workload {
+pub(crate) struct Workload {
     jar: String,
     /// By job id. The id is also the idempotency key (`triggerId`) of the *run*, the request that starts the job.
     expected_states: BTreeMap<String, &'static str>,
@@ -17,19 +17,19 @@ pub struct Workload {
 }
 
 impl Workload {
-    pub async fn new(processes: &Processes) -> Self {
+    pub(crate) async fn new(processes: &Processes) -> Self {
         // The JAR is invalid on purpose: in a real JAR, the node would look for the entry class.
         let jar = processes.cluster.rest(0).upload("app.jar", b"PK\x05\x06 is never opened".to_vec()).await;
         Self { jar, expected_states: BTreeMap::new(), running_job: None, deleted_runs: 0 }
     }
 
-    pub fn job_count(&self) -> usize {
+    pub(crate) fn job_count(&self) -> usize {
         self.expected_states.len()
     }
 
     /// Runs a finishing and a failing job through each dispatcher on each node. The other dispatcher must see both, and
     /// deletes the finished run, whose job stays listed. Finally replaces the running job.
-    pub async fn run(&mut self, processes: &Processes) {
+    pub(crate) async fn run(&mut self, processes: &Processes) {
         let dispatchers = [0, 1].map(|index| processes.cluster.rest(index));
         for drained in NODES {
             // Draining one of the two nodes sends the new jobs and the running job to the other node.
@@ -84,7 +84,7 @@ impl Workload {
     }
 
     /// Checks the lists of every dispatcher, also filtered and sorted.
-    pub async fn check_lists(&self, processes: &Processes) {
+    pub(crate) async fn check_lists(&self, processes: &Processes) {
         for (index, name) in DISPATCHERS.into_iter().enumerate() {
             let rest = processes.cluster.rest(index);
             self.await_states(&rest).await;

@@ -10,13 +10,13 @@ static VIRTUAL_NOW_NANOS: AtomicU64 = AtomicU64::new(0);
 /// The initial value of every clock. It is large, so that subtracting a duration does not underflow.
 const START: Duration = Duration::from_secs(1_700_000_000);
 
-pub fn init(seed: u64) {
+pub(crate) fn init(seed: u64) {
     RNG_STATE.store(seed, Ordering::Relaxed);
     set_time(Duration::ZERO);
 }
 
 /// Sets the virtual time that has elapsed since the start of the run.
-pub fn set_time(now: Duration) {
+pub(crate) fn set_time(now: Duration) {
     VIRTUAL_NOW_NANOS.store((START + now).as_nanos() as u64, Ordering::Relaxed);
 }
 

@@ -8,13 +8,13 @@ use meta_api::pb::etcdserverpb::{
 use meta_client::etcd::{Line, Login, Token};
 use tonic::transport::Endpoint;
 
-pub const PASSWORD: &str = "round trip"; // Shared by all users that have a password.
+pub(crate) const PASSWORD: &str = "round trip"; // Shared by all users that have a password.
 /// As a key and as a range end, it selects all keys.
-pub const ALL_KEYS: &str = "\0";
+pub(crate) const ALL_KEYS: &str = "\0";
 
 const LOGIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
-pub struct Client {
+pub(crate) struct Client {
     pub kv: KvClient<Line>, // A `Line` is a gRPC channel that attaches the auth token to every call.
     pub lease: LeaseClient<Line>,
     pub watch: WatchClient<Line>,
@@ -22,7 +22,7 @@ pub struct Client {
 }
 
 impl Client {
-    pub async fn connect(address: &str) -> Result<Self> {
+    pub(crate) async fn connect(address: &str) -> Result<Self> {
         let channel = Endpoint::from_shared(format!("http://{address}"))?.connect().await?;
         let token = Token::default();
         let root = Login { user: "root".into(), password: PASSWORD.into() };
@@ -37,24 +37,24 @@ impl Client {
     }
 
     /// Counts the keys at `revision`, or at the newest revision if `revision` is 0.
-    pub async fn count(&mut self, revision: i64) -> Result<pb::RangeResponse, tonic::Status> {
+    pub(crate) async fn count(&mut self, revision: i64) -> Result<pb::RangeResponse, tonic::Status> {
         let (key, range_end) = (ALL_KEYS.into(), ALL_KEYS.into());
         let request = pb::RangeRequest { key, range_end, revision, count_only: true, ..Default::default() };
         Ok(self.kv.range(request).await?.into_inner())
     }
 
-    pub async fn revision(&mut self) -> Result<i64> {
+    pub(crate) async fn revision(&mut self) -> Result<i64> {
         Ok(self.count(0).await?.header.context("no header")?.revision)
     }
 
-    pub async fn leases(&mut self) -> Result<Vec<i64>> {
+    pub(crate) async fn leases(&mut self) -> Result<Vec<i64>> {
         let leases = self.lease.lease_leases(pb::LeaseLeasesRequest {}).await?.into_inner().leases;
         let mut ids: Vec<i64> = leases.iter().map(|lease| lease.id).collect();
         ids.sort_unstable();
         Ok(ids)
     }
 
-    pub async fn users(&mut self) -> Result<Vec<String>> {
+    pub(crate) async fn users(&mut self) -> Result<Vec<String>> {
         Ok(self.auth.user_list(pb::AuthUserListRequest {}).await?.into_inner().users)
     }
 }

@@ -41,7 +41,7 @@ impl Digest {
     }
 }
 
-pub async fn describe(client: &mut Client) -> Result<()> {
+pub(crate) async fn describe(client: &mut Client) -> Result<()> {
     let revision = client.revision().await?;
     let oldest = oldest_revision(client, revision).await?;
     println!("revisions: {oldest} to {revision}");

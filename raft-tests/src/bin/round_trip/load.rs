@@ -20,7 +20,7 @@ const KEYS_PER_DELETE: usize = 20_000;
 /// Includes ids that are wider than 32 bits, and a negative one.
 const LEASE_IDS: [i64; 4] = [7, 1 << 40, i64::MAX, -7];
 
-pub async fn load(client: &mut Client, data_set: &str, size_mib: usize) -> Result<()> {
+pub(crate) async fn load(client: &mut Client, data_set: &str, size_mib: usize) -> Result<()> {
     match data_set {
         "empty" => Ok(()),
         "large-values" => {
@@ -91,7 +91,7 @@ async fn add_users(client: &mut Client, count: usize, name_bytes: usize) -> Resu
 
 /// Clears an etcd that was restored from Metastore's snapshot, so that etcd must rebalance the B+trees that Metastore
 /// wrote. Starts with the last users and keys, because the last pages of each tree are the emptiest.
-pub async fn clear(client: &mut Client) -> Result<()> {
+pub(crate) async fn clear(client: &mut Client) -> Result<()> {
     for name in client.users().await?.into_iter().rev().filter(|name| name != "root") {
         client.auth.user_delete(pb::AuthUserDeleteRequest { name }).await?;
     }

@@ -18,7 +18,7 @@ use crate::history::{History, Input, Operation, Outcome, Reply};
 
 /// A step that took effect atomically at some point between `invoked_at` and `returned_at`.
 #[derive(Debug, Clone)]
-pub struct Action {
+pub(crate) struct Action {
     pub invoked_at: Duration,
     /// `None` if the action may have taken effect at any later time, or never.
     pub returned_at: Option<Duration>,
@@ -30,7 +30,7 @@ pub struct Action {
 
 /// An action's effect on the state, and what its client observed.
 #[derive(Debug, Clone)]
-pub enum Effect {
+pub(crate) enum Effect {
     /// A read observed this version of the key, or its absence.
     Read(Bytes, Option<Arc<KeyValue>>),
     /// A put. `observed` is `None` if the client did not learn the previous version, `Some(None)` if it learned that
@@ -51,7 +51,7 @@ impl fmt::Display for Action {
 }
 
 /// `replay` is the executed Raft log, and `matching` pairs its commands with the operations of `history`.
-pub fn from_history(replay: &Replay, history: &History, matching: &Matching) -> Vec<Action> {
+pub(crate) fn from_history(replay: &Replay, history: &History, matching: &Matching) -> Vec<Action> {
     let mut splitter = Splitter { all_keys: all_keys(replay, history), actions: Vec::new() };
     for operation in &history.operations {
         match operation.input.is_read() {

@@ -8,13 +8,13 @@ use super::actions::Action;
 
 /// Keys that transactions connect, and the actions on them.
 #[derive(Debug, Default)]
-pub struct Group {
+pub(crate) struct Group {
     pub keys: BTreeSet<Bytes>,
     pub actions: Vec<Action>,
 }
 
 /// Groups actions that share a key, directly or transitively, using union-find.
-pub fn partition(actions: Vec<Action>) -> Vec<Group> {
+pub(crate) fn partition(actions: Vec<Action>) -> Vec<Group> {
     let mut key_ids: BTreeMap<Bytes, usize> = BTreeMap::new();
     let mut parents: Vec<usize> = Vec::new();
     for action in &actions {

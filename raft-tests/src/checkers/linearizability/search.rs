@@ -8,7 +8,7 @@ use super::actions::Action;
 use super::groups::Group;
 use super::state::State;
 
-pub enum SearchOutcome<'a> {
+pub(crate) enum SearchOutcome<'a> {
     Linearizable,
     /// No linearization exists. `stuck` is the action at which the longest valid order could not continue.
     NotLinearizable {
@@ -157,7 +157,7 @@ struct Frame {
 }
 
 /// Searches for an order that respects real time and reproduces every observed result.
-pub fn search(group: &Group, mut steps_left: u64) -> SearchOutcome<'_> {
+pub(crate) fn search(group: &Group, mut steps_left: u64) -> SearchOutcome<'_> {
     let actions = &group.actions;
     let mut timeline = Timeline::new(actions);
     // The actions that still must be linearized. An action that never returned may be left out.

@@ -15,7 +15,7 @@ use super::actions::{Action, Effect};
 
 /// The live keys, and the incrementally maintained sum of their hashes.
 #[derive(Debug, Clone, Default)]
-pub struct State {
+pub(crate) struct State {
     keys: BTreeMap<Bytes, Arc<KeyValue>>,
     hash_sum: u64,
 }
@@ -29,7 +29,7 @@ fn hash(kv: &KeyValue) -> u64 {
 
 impl State {
     /// The search uses this hash to skip states that it has visited, and ignores the risk of a collision.
-    pub fn hash_sum(&self) -> u64 {
+    pub(crate) fn hash_sum(&self) -> u64 {
         self.hash_sum
     }
 
@@ -46,7 +46,7 @@ impl State {
     }
 
     /// True if the action changes nothing and observed exactly this state.
-    pub fn satisfies_read(&self, action: &Action) -> bool {
+    pub(crate) fn satisfies_read(&self, action: &Action) -> bool {
         match &action.effect {
             Effect::Read(key, observed) => self.keys.get(key) == observed.as_ref(),
             Effect::Delete { key, existed: Some(false) } => !self.keys.contains_key(key),
@@ -55,7 +55,7 @@ impl State {
     }
 
     /// Returns the state after an action, or `None` if the action's observed result contradicts this state.
-    pub fn apply(&self, action: &Action) -> Option<Self> {
+    pub(crate) fn apply(&self, action: &Action) -> Option<Self> {
         match &action.effect {
             Effect::Read(..) => self.satisfies_read(action).then(|| self.clone()),
             Effect::Put { request, revision, observed } => {

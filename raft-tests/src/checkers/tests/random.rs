@@ -22,7 +22,7 @@ type InFlight = (usize, Option<Outcome>);
 
 const CLIENTS: u64 = 5;
 
-pub fn scenario(numbers: &[u16]) -> Scenario {
+pub(crate) fn scenario(numbers: &[u16]) -> Scenario {
     let mut choices = Choices(numbers.iter());
     let mut scenario = Scenario::new();
     let mut clients: Vec<Option<InFlight>> = vec![None; CLIENTS as usize];
@@ -116,7 +116,7 @@ fn random_key(choices: &mut Choices<'_>) -> Option<String> {
     Some(format!("k/{}", choices.below(4)?))
 }
 
-pub fn random_numbers() -> impl Strategy<Value = Vec<u16>> {
+pub(crate) fn random_numbers() -> impl Strategy<Value = Vec<u16>> {
     proptest::collection::vec(any::<u16>(), 100..900)
 }
 

@@ -21,10 +21,10 @@ use crate::history::{
 };
 
 const ORIGIN: Origin = Origin { member: 1, boot: 11 }; // The process that proposes every command.
-pub const LEASE_TICK_MS: u64 = 500;
+pub(crate) const LEASE_TICK_MS: u64 = 500;
 
 #[derive(Clone)]
-pub struct Scenario {
+pub(crate) struct Scenario {
     pub log: Vec<LogEntry>,
     pub history: History,
     pub now: Duration,
@@ -34,29 +34,29 @@ pub struct Scenario {
     seq: u64,           // The last command's sequence number, by which the state machine detects duplicates.
 }
 
-pub fn put(key: &str, value: &str) -> Input {
+pub(crate) fn put(key: &str, value: &str) -> Input {
     put_leased(key, value, 0)
 }
 
-pub fn put_leased(key: &str, value: &str, lease: LeaseId) -> Input {
+pub(crate) fn put_leased(key: &str, value: &str, lease: LeaseId) -> Input {
     let (key, value) = (key.to_owned().into(), value.to_owned().into());
     Input::Put(PutRequest { key, value, lease, ..PutRequest::default() })
 }
 
-pub fn get(key: &str) -> Input {
+pub(crate) fn get(key: &str) -> Input {
     Input::Range(RangeRequest::get(key.to_owned()))
 }
 
-pub fn list(prefix: &str) -> Input {
+pub(crate) fn list(prefix: &str) -> Input {
     Input::Range(RangeRequest::prefix(prefix.to_owned()))
 }
 
-pub fn delete(key: &str) -> Input {
+pub(crate) fn delete(key: &str) -> Input {
     Input::DeleteRange(DeleteRangeRequest { range: KeyRange::one(key.to_owned()), prev_kv: false })
 }
 
 /// A compare-and-set: puts `value` if the key was last written at `revision`, and otherwise reads the key.
-pub fn compare_and_set(key: &str, revision: Revision, value: &str) -> Input {
+pub(crate) fn compare_and_set(key: &str, revision: Revision, value: &str) -> Input {
     Input::Txn(Txn {
         compare: vec![meta_types::Compare::unchanged(key.to_owned(), revision)],
         success: vec![Op::put(key.to_owned(), value.to_owned())],
@@ -65,7 +65,7 @@ pub fn compare_and_set(key: &str, revision: Revision, value: &str) -> Input {
 }
 
 impl Scenario {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let mut scenario = Self {
             log: Vec::new(),
             history: History::default(),
@@ -80,7 +80,7 @@ impl Scenario {
         scenario
     }
 
-    pub fn advance_ms(&mut self, ms: u64) {
+    pub(crate) fn advance_ms(&mut self, ms: u64) {
         self.now += Duration::from_millis(ms);
     }
 
@@ -89,7 +89,7 @@ impl Scenario {
         self.log.push(LogEntry { index, term: self.term, committed_at: Some(self.now), batch });
     }
 
-    pub fn commit(&mut self, command: Command) -> meta_types::Outcome {
+    pub(crate) fn commit(&mut self, command: Command) -> meta_types::Outcome {
         self.seq += 1;
         let stamp = LeaseStamp { term: self.term, lease_time_ms: self.now.as_millis() as u64 };
         let commands = vec![Sequenced { seq: self.seq, command }];
@@ -100,13 +100,13 @@ impl Scenario {
     }
 
     /// Starts a new term, and commits the new leader's blank entry.
-    pub fn elect(&mut self) {
+    pub(crate) fn elect(&mut self) {
         self.term += 1;
         self.append(None);
     }
 
     /// Advances time by `ms` as a leader does: commits a lease tick periodically, and expires the leases that are due.
-    pub fn tick_leases(&mut self, ms: u64) {
+    pub(crate) fn tick_leases(&mut self, ms: u64) {
         for _ in 0..ms / LEASE_TICK_MS {
             self.advance_ms(LEASE_TICK_MS);
             self.commit(Command::LeaseTick);
@@ -120,12 +120,12 @@ impl Scenario {
         }
     }
 
-    pub fn revision(&self) -> Revision {
+    pub(crate) fn revision(&self) -> Revision {
         self.model.keys.revision()
     }
 
     /// Invokes an operation and returns its index. Its outcome is unknown until `respond` is called.
-    pub fn invoke(&mut self, client: u64, input: Input) -> usize {
+    pub(crate) fn invoke(&mut self, client: u64, input: Input) -> usize {
         let operation =
             Operation { client, invoked_at: self.now, returned_at: None, input, outcome: Outcome::Unknown };
         self.history.operations.push(operation);
@@ -133,7 +133,7 @@ impl Scenario {
     }
 
     /// Executes an invoked operation now. This is its linearization point.
-    pub fn execute(&mut self, index: usize) -> Outcome {
+    pub(crate) fn execute(&mut self, index: usize) -> Outcome {
         let input = self.history.operations[index].input.clone();
         let command = match input {
             Input::Range(request) => {
@@ -180,13 +180,13 @@ impl Scenario {
     }
 
     /// Records an operation's return at the current time.
-    pub fn respond(&mut self, index: usize, outcome: Outcome) {
+    pub(crate) fn respond(&mut self, index: usize, outcome: Outcome) {
         let operation = &mut self.history.operations[index];
         (operation.returned_at, operation.outcome) = (Some(self.now), outcome);
     }
 
     /// Invokes an operation as `client`, executes it and responds, advancing 1 ms after each step. Returns its index.
-    pub fn complete(&mut self, client: u64, input: Input) -> usize {
+    pub(crate) fn complete(&mut self, client: u64, input: Input) -> usize {
         let index = self.invoke(client, input);
         self.advance_ms(1);
         let outcome = self.execute(index);
@@ -197,7 +197,7 @@ impl Scenario {
     }
 
     /// Creates a watch; `start_revision` 0 means now. The watch receives nothing until `deliver` is called.
-    pub fn watch(&mut self, client: u64, prefix: &str, start_revision: Revision) -> usize {
+    pub(crate) fn watch(&mut self, client: u64, prefix: &str, start_revision: Revision) -> usize {
         let range = KeyRange::prefix(prefix.to_owned());
         let request = WatchRequest { range, start_revision, prev_kv: true };
         let created = Some((self.now, self.revision()));
@@ -207,7 +207,7 @@ impl Scenario {
     }
 
     /// Delivers all events, one response per revision, followed by a progress notification.
-    pub fn deliver(&mut self, index: usize) {
+    pub(crate) fn deliver(&mut self, index: usize) {
         let replay = Replay::new(&self.log);
         let revision = self.revision();
         let watch = &mut self.history.watches[index];
@@ -224,12 +224,12 @@ impl Scenario {
         watch.responses.push(WatchResponse { received_at: self.now, message });
     }
 
-    pub fn operation(&mut self, index: usize) -> &mut Operation {
+    pub(crate) fn operation(&mut self, index: usize) -> &mut Operation {
         &mut self.history.operations[index]
     }
 
     /// Returns the final states of three replicas that have converged.
-    pub fn final_states(&self) -> Vec<FinalState> {
+    pub(crate) fn final_states(&self) -> Vec<FinalState> {
         let replay = Replay::new(&self.log);
         let (revision, hash) = *replay.hashes.last().expect("the log is not empty");
         let applied_index = replay.last_index;
@@ -237,7 +237,7 @@ impl Scenario {
         (1..=3).map(state).collect()
     }
 
-    pub fn check(&self) -> (CheckCounts, Vec<Finding>) {
+    pub(crate) fn check(&self) -> (CheckCounts, Vec<Finding>) {
         check_all(&Evidence {
             log: &self.log,
             history: &self.history,
@@ -249,7 +249,7 @@ impl Scenario {
     }
 
     #[track_caller]
-    pub fn assert_passes(&self) -> CheckCounts {
+    pub(crate) fn assert_passes(&self) -> CheckCounts {
         let (counts, findings) = self.check();
         assert_eq!(findings, []);
         counts
@@ -257,28 +257,28 @@ impl Scenario {
 
     /// Asserts that the findings have exactly these names.
     #[track_caller]
-    pub fn assert_findings(&self, names: &[&str]) {
+    pub(crate) fn assert_findings(&self, names: &[&str]) {
         let (_, findings) = self.check();
         let found_names: BTreeSet<&str> = findings.iter().map(|finding| finding.name).collect();
         assert_eq!(found_names, names.iter().copied().collect(), "{findings:#?}");
     }
 }
 
-pub fn range_reply(operation: &mut Operation) -> &mut meta_types::RangeReply {
+pub(crate) fn range_reply(operation: &mut Operation) -> &mut meta_types::RangeReply {
     match &mut operation.outcome {
         Outcome::Ok { reply: Reply::Range(reply), .. } => reply,
         other => panic!("not a range response: {other:?}"),
     }
 }
 
-pub fn header_revision(operation: &mut Operation) -> &mut Revision {
+pub(crate) fn header_revision(operation: &mut Operation) -> &mut Revision {
     match &mut operation.outcome {
         Outcome::Ok { revision: Some(revision), .. } => revision,
         other => panic!("no revision in {other:?}"),
     }
 }
 
-pub fn modify_kv(kv: &mut Arc<meta_types::KeyValue>, modify: impl FnOnce(&mut meta_types::KeyValue)) {
+pub(crate) fn modify_kv(kv: &mut Arc<meta_types::KeyValue>, modify: impl FnOnce(&mut meta_types::KeyValue)) {
     let mut changed = (**kv).clone();
     modify(&mut changed);
     *kv = Arc::new(changed);

@@ -7,21 +7,21 @@ use std::time::Duration;
 use super::super::{ClusterView, EntryMark, Invariants, LogChange, ReplicaId, ReplicaView, Violation};
 
 /// The fake state hash is this multiple of the applied index.
-pub const HASH_PER_ENTRY: u64 = 7;
+pub(crate) const HASH_PER_ENTRY: u64 = 7;
 
 /// Three fake replicas with the ids 1 to 3, and the invariants that check them.
-pub struct Rig {
+pub(crate) struct Rig {
     pub view: ClusterView,
     pub invariants: Invariants,
 }
 
 /// The entry that a leader of `term` appends at `index`. Its fake checksum is unique to that index and term.
-pub fn entry(index: u64, term: u64) -> EntryMark {
+pub(crate) fn entry(index: u64, term: u64) -> EntryMark {
     EntryMark { index, term, crc: (index * 1000 + term) as u32 }
 }
 
 impl Rig {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let voters = vec![BTreeSet::from([1, 2, 3])];
         let replica = |id| ReplicaView {
             id,
@@ -36,7 +36,7 @@ impl Rig {
     }
 
     /// Creates a cluster in which replica 1 leads term 1, and all replicas have applied the entries up to `index`.
-    pub fn with_entries(index: u64) -> Self {
+    pub(crate) fn with_entries(index: u64) -> Self {
         let mut rig = Self::new();
         rig.elect(1, 1, &[1, 2]);
         for index in 1..=index {
@@ -50,12 +50,12 @@ impl Rig {
         rig
     }
 
-    pub fn replica(&mut self, id: ReplicaId) -> &mut ReplicaView {
+    pub(crate) fn replica(&mut self, id: ReplicaId) -> &mut ReplicaView {
         self.view.replicas.iter_mut().find(|replica| replica.id == id).expect("a replica of the rig")
     }
 
     /// Makes `id` the leader of `term`. The `voters`, which include `id`, adopt that term and vote for `id`.
-    pub fn elect(&mut self, id: ReplicaId, term: u64, voters: &[ReplicaId]) -> &mut Self {
+    pub(crate) fn elect(&mut self, id: ReplicaId, term: u64, voters: &[ReplicaId]) -> &mut Self {
         for voter in voters {
             let replica = self.replica(*voter);
             (replica.term, replica.vote, replica.is_leader) = (term, Some(id), false);
@@ -71,33 +71,33 @@ impl Rig {
         self
     }
 
-    pub fn append(&mut self, id: ReplicaId, mark: EntryMark) -> &mut Self {
+    pub(crate) fn append(&mut self, id: ReplicaId, mark: EntryMark) -> &mut Self {
         self.replica(id).last_log = mark.index;
         self.push_change(id, LogChange::Appended(mark))
     }
 
-    pub fn durable(&mut self, id: ReplicaId, up_to: u64) -> &mut Self {
+    pub(crate) fn durable(&mut self, id: ReplicaId, up_to: u64) -> &mut Self {
         self.push_change(id, LogChange::Durable { up_to })
     }
 
-    pub fn truncate(&mut self, id: ReplicaId, from: u64) -> &mut Self {
+    pub(crate) fn truncate(&mut self, id: ReplicaId, from: u64) -> &mut Self {
         self.replica(id).last_log = from - 1;
         self.push_change(id, LogChange::Truncated { from })
     }
 
-    pub fn purge(&mut self, id: ReplicaId, up_to: u64, term: u64) -> &mut Self {
+    pub(crate) fn purge(&mut self, id: ReplicaId, up_to: u64, term: u64) -> &mut Self {
         self.replica(id).purged = up_to;
         self.replica(id).last_log = self.replica(id).last_log.max(up_to);
         self.push_change(id, LogChange::Purged { up_to, term })
     }
 
-    pub fn commit(&mut self, id: ReplicaId, index: u64) -> &mut Self {
+    pub(crate) fn commit(&mut self, id: ReplicaId, index: u64) -> &mut Self {
         self.replica(id).committed = index;
         self
     }
 
     /// Applies the entry at `index`. The store starts at revision 1, and each entry writes one revision.
-    pub fn apply(&mut self, id: ReplicaId, index: u64) -> &mut Self {
+    pub(crate) fn apply(&mut self, id: ReplicaId, index: u64) -> &mut Self {
         let replica = self.replica(id);
         replica.applied = index;
         replica.revision = 1 + index as i64;
@@ -105,14 +105,14 @@ impl Rig {
         self
     }
 
-    pub fn stop(&mut self, id: ReplicaId) -> &mut Self {
+    pub(crate) fn stop(&mut self, id: ReplicaId) -> &mut Self {
         self.replica(id).alive = false;
         self.replica(id).is_leader = false;
         self.push_change(id, LogChange::Stopped)
     }
 
     /// Restarts a replica from the checkpoint at index `checkpoint`, with these recovered entries.
-    pub fn start(&mut self, id: ReplicaId, checkpoint: u64, entries: Vec<EntryMark>) -> &mut Self {
+    pub(crate) fn start(&mut self, id: ReplicaId, checkpoint: u64, entries: Vec<EntryMark>) -> &mut Self {
         let replica = self.replica(id);
         replica.alive = true;
         replica.incarnation += 1;
@@ -125,7 +125,7 @@ impl Rig {
     }
 
     /// Checks the invariants on the edits since the last step, returns the violations, and advances the time by 10 ms.
-    pub fn step(&mut self) -> Vec<Violation> {
+    pub(crate) fn step(&mut self) -> Vec<Violation> {
         let found = self.invariants.check(&self.view);
         self.view.at += Duration::from_millis(10);
         self.view.records.clear();
@@ -138,7 +138,7 @@ impl Rig {
 
     /// Calls `step`, and asserts that it violates exactly the named invariants.
     #[track_caller]
-    pub fn assert_violates(&mut self, names: &[&str]) {
+    pub(crate) fn assert_violates(&mut self, names: &[&str]) {
         let found = self.step();
         let violated: BTreeSet<&str> = found.iter().map(|violation| violation.name).collect();
         assert_eq!(violated, names.iter().copied().collect(), "{found:#?}");

@@ -17,17 +17,17 @@ use super::truth::Truth;
 use crate::workload::env::WorkloadRng;
 
 /// The coordinator aborts a create that takes longer.
-pub const CREATE_TIMEOUT: Duration = Duration::from_secs(7);
-pub const POLL_INTERVAL: Duration = Duration::from_millis(120);
+pub(crate) const CREATE_TIMEOUT: Duration = Duration::from_secs(7);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(120);
 /// Longest injected pause between reading that there are enough copies and marking the package READY.
 const MAX_PAUSE: Duration = Duration::from_millis(900);
 
-pub const FIRST_EPOCH: u64 = 1;
+pub(crate) const FIRST_EPOCH: u64 = 1;
 /// The size of the only file of a simulated package.
-pub const JAR_BYTES: u64 = 3;
+pub(crate) const JAR_BYTES: u64 = 3;
 
 #[derive(Debug, Clone)]
-pub struct CreateRequest {
+pub(crate) struct CreateRequest {
     /// The package's name and version.
     pub unit: UnitId,
     /// The operation's id.
@@ -45,7 +45,7 @@ pub struct CreateRequest {
 
 /// When the manifest and the files reach the coordinator, relative to the reservation of the package's name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ContentKnown {
+pub(crate) enum ContentKnown {
     /// The manifest and the files arrive with the reservation.
     AtReservation,
     /// The manifest arrives with the reservation, and the files later.
@@ -56,13 +56,13 @@ pub enum ContentKnown {
     Preinstalled,
 }
 
-pub fn manifest(content: &str) -> (String, Manifest) {
+pub(crate) fn manifest(content: &str) -> (String, Manifest) {
     let hash = content.to_owned();
     let file = ManifestFile { path: "app.jar".into(), size: JAR_BYTES, hash, executable: false };
     (format!("digest-{content}"), Manifest { files: vec![file], holders: vec![], extra: Default::default() })
 }
 
-pub async fn create(session: &Session, truth: &Truth, mut rng: WorkloadRng, create: CreateRequest) {
+pub(crate) async fn create(session: &Session, truth: &Truth, mut rng: WorkloadRng, create: CreateRequest) {
     if create.content_known == ContentKnown::Preinstalled {
         return super::register::register(session, truth, rng, create).await;
     }
@@ -103,7 +103,7 @@ pub async fn create(session: &Session, truth: &Truth, mut rng: WorkloadRng, crea
 }
 
 /// Drives a create as the coordinator of `epoch`, until it is READY, rolled back or taken over.
-pub async fn drive_create(
+pub(crate) async fn drive_create(
     session: &Session,
     truth: &Truth,
     rng: &mut WorkloadRng,

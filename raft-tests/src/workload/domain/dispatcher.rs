@@ -56,7 +56,7 @@ type OrphanedSince = BTreeMap<String, Instant>;
 
 /// A dispatcher, from its registration until it crashes or loses its lease.
 #[derive(Clone)]
-pub struct Dispatcher {
+pub(crate) struct Dispatcher {
     pub session: Session,
     /// The simulated world outside the store, in which users find this dispatcher.
     pub truth: Truth,
@@ -64,7 +64,7 @@ pub struct Dispatcher {
 }
 
 impl Dispatcher {
-    pub async fn work(self) {
+    pub(crate) async fn work(self) {
         let _registration = self.truth.open_dispatcher(self.session.clone());
         let mut rng = self.env.rng_for(self.session.me.incarnation as u64 ^ RNG_SALT);
         let mut first_seen: BTreeMap<JobId, (Revision, Instant)> = BTreeMap::new();
@@ -156,7 +156,7 @@ fn copies_prefix(unit: &UnitId) -> String {
     records::keys::below(<CopyKey as meta_client::TypedKey>::PREFIX, unit)
 }
 
-pub struct Post {
+pub(crate) struct Post {
     pub trigger: TriggerId,
     /// Identifies the request's content. A trigger that is reused with another fingerprint is a conflict.
     pub fingerprint: String,
@@ -167,7 +167,7 @@ pub struct Post {
 /// `Err` holds the outcome of a request that got no response: failed or unknown.
 type RunApiResult = Result<RunResponse, RunOutcome>;
 
-pub async fn post(session: &Session, rng: &mut WorkloadRng, request: &Post) -> RunOutcome {
+pub(crate) async fn post(session: &Session, rng: &mut WorkloadRng, request: &Post) -> RunOutcome {
     try_post(session, rng, request).await.map_or_else(|outcome| outcome, RunOutcome::Ok)
 }
 
@@ -248,7 +248,7 @@ fn from_failure(failure: Failure) -> RunApiResult {
     }
 }
 
-pub async fn get(session: &Session, trigger: &TriggerId) -> RunOutcome {
+pub(crate) async fn get(session: &Session, trigger: &TriggerId) -> RunOutcome {
     let view = match load_view(session, Scope::run(trigger)).await {
         Ok(view) => view,
         Err(outcome) => return outcome,
@@ -274,7 +274,7 @@ pub async fn get(session: &Session, trigger: &TriggerId) -> RunOutcome {
     })
 }
 
-pub async fn delete(session: &Session, trigger: &TriggerId) -> RunOutcome {
+pub(crate) async fn delete(session: &Session, trigger: &TriggerId) -> RunOutcome {
     try_delete(session, trigger).await.map_or_else(|outcome| outcome, RunOutcome::Ok)
 }
 
@@ -304,7 +304,7 @@ async fn try_delete(session: &Session, trigger: &TriggerId) -> RunApiResult {
 }
 
 /// Tries once to cancel a job. The clients' history omits the call, so the checks see only its effect in the store.
-pub async fn cancel(session: &Session, job: &JobId) {
+pub(crate) async fn cancel(session: &Session, job: &JobId) {
     let request = jobs::Cancel { job: job.clone(), reason: "cancel".into(), retention: 0, now_ms: 0 };
     let Ok(view) = View::load(&*session.kv, Scope::default().and_job(job)).await else { return };
     let Ok(plan) = jobs::request_cancel(&view, &request) else { return };
@@ -314,7 +314,7 @@ pub async fn cancel(session: &Session, job: &JobId) {
 }
 
 /// Cancels a job without waiting for its unreachable node.
-pub async fn cancel_by_force(session: &Session, view: &View, job: &JobId) {
+pub(crate) async fn cancel_by_force(session: &Session, view: &View, job: &JobId) {
     let request = jobs::Cancel { job: job.clone(), reason: "cancel".into(), retention: 0, now_ms: 0 };
     session.commit("job cancelled by force", view, jobs::cancel_by_force(view, &request)).await;
 }

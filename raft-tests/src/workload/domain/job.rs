@@ -27,7 +27,7 @@ const MAIN_RUN_TIME: (Duration, Duration) = (Duration::from_millis(50), Duration
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A *kept* job outlives its node's lease. To exercise that, one in N polls of such a job cuts its node off from the store.
 const LOSE_LEASE_ONE_IN: usize = 3;
-pub const FETCH_TIME: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(150));
+pub(crate) const FETCH_TIME: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(150));
 
 /// Why an attempt does not start.
 enum Abort {
@@ -38,7 +38,7 @@ enum Abort {
 
 /// How an attempt ended on its node.
 #[derive(Clone, Copy)]
-pub enum Exit {
+pub(crate) enum Exit {
     /// The job ended in this state. The flag is true if main() had created the job.
     Terminal(JobState, bool),
     /// main() failed. The flag is true if it had created the job.
@@ -48,7 +48,7 @@ pub enum Exit {
 }
 
 /// Runs one attempt of a job that the node has claimed under `epoch`.
-pub async fn run_claimed(node: &Node, mut rng: WorkloadRng, job: JobId, epoch: Revision) {
+pub(crate) async fn run_claimed(node: &Node, mut rng: WorkloadRng, job: JobId, epoch: Revision) {
     let session = &node.session;
     let scope = Scope::default().and_job(&job);
     match prepare(node, &mut rng, &job, epoch).await {
@@ -94,7 +94,7 @@ pub async fn run_claimed(node: &Node, mut rng: WorkloadRng, job: JobId, epoch: R
 }
 
 /// Resumes supervising an attempt that kept running while the node had no lease, if its epoch is still current.
-pub async fn reattach(node: &Node, mut rng: WorkloadRng, attempt: Attempt) {
+pub(crate) async fn reattach(node: &Node, mut rng: WorkloadRng, attempt: Attempt) {
     let (session, job, epoch) = (&node.session, attempt.job.clone(), attempt.epoch);
     let mut guard = AttemptGuard::new(attempt, session, &node.kept);
     let view = session.load(Scope::default().and_job(&job)).await;

@@ -15,7 +15,7 @@ use super::job::Exit;
 use super::process::Session;
 use super::truth::MainProcess;
 
-pub struct Attempt {
+pub(crate) struct Attempt {
     pub job: JobId,
     pub packages: Vec<PackageRef>,
     /// The fencing token with which this node owns the job.
@@ -34,28 +34,28 @@ pub struct Attempt {
 
 /// The kept attempts, which wait here until their node has registered again. Clones share the list.
 #[derive(Clone, Default)]
-pub struct KeptAttempts(Arc<Mutex<Vec<Attempt>>>);
+pub(crate) struct KeptAttempts(Arc<Mutex<Vec<Attempt>>>);
 
 impl KeptAttempts {
-    pub fn take(&self) -> Vec<Attempt> {
+    pub(crate) fn take(&self) -> Vec<Attempt> {
         std::mem::take(&mut *self.0.lock())
     }
 }
 
 /// Ends its attempt when dropped. If the node lost its lease without a crash, a kept attempt moves to [`KeptAttempts`].
-pub struct AttemptGuard<'a> {
+pub(crate) struct AttemptGuard<'a> {
     pub attempt: Option<Attempt>,
     session: &'a Session,
     kept: &'a KeptAttempts,
 }
 
 impl<'a> AttemptGuard<'a> {
-    pub fn new(attempt: Attempt, session: &'a Session, kept: &'a KeptAttempts) -> Self {
+    pub(crate) fn new(attempt: Attempt, session: &'a Session, kept: &'a KeptAttempts) -> Self {
         Self { attempt: Some(attempt), session, kept }
     }
 
     /// Ends the attempt, even if it is a kept one.
-    pub fn discard(mut self) {
+    pub(crate) fn discard(mut self) {
         self.attempt = None;
     }
 }

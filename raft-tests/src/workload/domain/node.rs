@@ -35,7 +35,7 @@ const CLAIM_INTERVAL: Duration = Duration::from_millis(120);
 
 /// One *incarnation* of a node: its life from one registration until it crashes or loses its lease.
 #[derive(Clone)]
-pub struct Node {
+pub(crate) struct Node {
     pub session: Session,
     pub truth: Truth, // The simulated world outside the store, such as the nodes' disks.
     pub env: Env,
@@ -64,11 +64,11 @@ struct OwnedJob {
 }
 
 impl Node {
-    pub fn new(session: Session, truth: Truth, env: Env, kept: KeptAttempts) -> Self {
+    pub(crate) fn new(session: Session, truth: Truth, env: Env, kept: KeptAttempts) -> Self {
         Self { session, truth, env, kept, memory: Arc::default() }
     }
 
-    pub async fn work(self) {
+    pub(crate) async fn work(self) {
         // Derive the random streams from the node's name and incarnation.
         let mix = |hash: u64, byte: u8| hash.wrapping_mul(131).wrapping_add(u64::from(byte));
         let stream_id = self.session.me.node.bytes().fold(self.session.me.incarnation as u64, mix);
@@ -88,13 +88,13 @@ impl Node {
     }
 
     /// True if the package's files are on this node, or are missing only because of a forced removal.
-    pub fn has_package(&self, package: &PackageRef) -> bool {
+    pub(crate) fn has_package(&self, package: &PackageRef) -> bool {
         self.truth.disk_digest(&self.session.me.node, package).is_some()
             || self.memory.lock().purged.contains(package)
     }
 
     /// True if the job must be killed because its package was removed by force.
-    pub fn is_killed(&self, job: &JobId) -> bool {
+    pub(crate) fn is_killed(&self, job: &JobId) -> bool {
         self.memory.lock().owned.get(job).is_some_and(|owned| owned.killed)
     }
 

@@ -23,7 +23,7 @@ use crate::workload::env::{Client, Env, Stage, WorkloadRng};
 
 const TTL: Duration = Duration::from_secs(3);
 const RENEWALS_PER_TTL: u32 = 5;
-pub const BACKOFF: Duration = Duration::from_millis(150);
+pub(crate) const BACKOFF: Duration = Duration::from_millis(150);
 const FAULT_PHASE_UPTIME: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(16));
 /// During the fault phase, one write in N *freezes* its process: the write is sent 1 to `MAX_FROZEN_TTLS` TTLs late.
 const FREEZE_ONE_IN: u64 = 60;
@@ -32,7 +32,7 @@ const MAX_FROZEN_TTLS: u32 = 3;
 const DOWNTIME: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
 #[derive(Debug, Clone)]
-pub struct Process {
+pub(crate) struct Process {
     pub name: String,
     pub role: Role,
     /// The number of jobs that it can run at a time.
@@ -41,7 +41,7 @@ pub struct Process {
 
 /// One incarnation of a process.
 #[derive(Clone)]
-pub struct Session {
+pub(crate) struct Session {
     /// This process's name and incarnation, which changes with each registration.
     pub me: NodeRef,
     /// The lease of the registration; 0 for an API client, which does not register.
@@ -55,7 +55,7 @@ pub struct Session {
 
 impl Process {
     /// Runs `work` in one incarnation after another, until the simulation ends.
-    pub async fn run<F: Future<Output = ()>>(self, mut client: Client, work: impl Fn(Session) -> F) {
+    pub(crate) async fn run<F: Future<Output = ()>>(self, mut client: Client, work: impl Fn(Session) -> F) {
         let env = client.env.clone();
         env.until_over(async {
             loop {
@@ -161,7 +161,7 @@ async fn keep_alive(session: &Session, mut lease_deadline: Instant) {
 }
 
 impl Session {
-    pub fn new(client: &Client, me: NodeRef, lease: LeaseId) -> Self {
+    pub(crate) fn new(client: &Client, me: NodeRef, lease: LeaseId) -> Self {
         let (kv, env) = (client.kv.clone(), client.env.clone());
         Self { me, lease, kv, env, end_incarnation: Arc::default(), lease_lost: Arc::default() }
     }
@@ -173,12 +173,12 @@ impl Session {
     }
 
     /// True if the process has lost its lease without crashing.
-    pub fn has_lost_lease(&self) -> bool {
+    pub(crate) fn has_lost_lease(&self) -> bool {
         self.lease_lost.load(Ordering::Relaxed)
     }
 
     /// A crash point: during the fault phase, crashes the process with probability `1 / n`.
-    pub async fn crash_one_in(&self, rng: &mut WorkloadRng, n: usize) {
+    pub(crate) async fn crash_one_in(&self, rng: &mut WorkloadRng, n: usize) {
         if rng.one_in(n) && self.env.is_fault_phase() {
             self.end_incarnation.notify_one();
             std::future::pending::<()>().await;
@@ -186,7 +186,7 @@ impl Session {
     }
 
     /// During the fault phase, ends the incarnation with probability `1 / n`, as if it had lost its lease.
-    pub async fn lose_lease_one_in(&self, rng: &mut WorkloadRng, n: usize) {
+    pub(crate) async fn lose_lease_one_in(&self, rng: &mut WorkloadRng, n: usize) {
         if rng.one_in(n) && self.env.is_fault_phase() {
             self.lease_lost.store(true, Ordering::Relaxed);
             self.end_incarnation.notify_one();
@@ -227,7 +227,7 @@ impl Session {
     }
 
     /// Loads a view of `scope`, retrying until the read succeeds.
-    pub async fn load(&self, scope: Scope) -> View {
+    pub(crate) async fn load(&self, scope: Scope) -> View {
         loop {
             match View::load(&*self.kv, scope.clone()).await {
                 Ok(view) => return view,
@@ -237,7 +237,7 @@ impl Session {
     }
 
     /// Tries once to commit `plan`, built from `view`. On success, increments `counter` and returns the plan's result.
-    pub async fn commit<T>(
+    pub(crate) async fn commit<T>(
         &self,
         counter: &'static str,
         view: &View,
@@ -264,7 +264,7 @@ impl Session {
     }
 
     /// Loads, plans and commits, retrying until the plan commits or the planner rejects the request.
-    pub async fn execute<T: Send>(
+    pub(crate) async fn execute<T: Send>(
         &self,
         counter: &'static str,
         scope: &Scope,

@@ -21,7 +21,7 @@ use super::truth::Truth;
 use crate::workload::env::WorkloadRng;
 
 /// Runs the coordinator. `FIRST_EPOCH` is its fencing token, which a takeover by another node makes stale.
-pub async fn register(session: &Session, truth: &Truth, mut rng: WorkloadRng, create: CreateRequest) {
+pub(crate) async fn register(session: &Session, truth: &Truth, mut rng: WorkloadRng, create: CreateRequest) {
     let intent = Reserve {
         unit: create.unit.clone(),
         op: create.op.clone(),
@@ -84,7 +84,13 @@ fn agreed_digest(inspections: &Inspections) -> Option<String> {
 }
 
 /// Takes a target's next step: reports the digest of its files, or adopts them once that digest is announced.
-pub async fn run_target(session: &Session, truth: &Truth, view: &View, unit: &UnitId, stored: &Stored<Unit>) {
+pub(crate) async fn run_target(
+    session: &Session,
+    truth: &Truth,
+    view: &View,
+    unit: &UnitId,
+    stored: &Stored<Unit>,
+) {
     let node = &session.me.node;
     let copy = view.get(&CopyKey::new(unit, node)).ok().flatten();
     let copy = copy.filter(|copy| copy.op == stored.op && copy.incarnation == session.me.incarnation);

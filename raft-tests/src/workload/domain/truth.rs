@@ -35,7 +35,7 @@ struct State {
 
 /// A connection to a live dispatcher.
 #[derive(Clone)]
-pub struct DispatcherHandle {
+pub(crate) struct DispatcherHandle {
     /// The dispatcher's session, in which requests run.
     pub session: Session,
     /// Closes when the dispatcher dies, which leaves its requests without a response.
@@ -54,7 +54,7 @@ impl Truth {
     }
 
     /// The digest of the files of a package that a node has.
-    pub fn disk_digest(&self, node: &str, package: &PackageRef) -> Option<String> {
+    pub(crate) fn disk_digest(&self, node: &str, package: &PackageRef) -> Option<String> {
         self.0.lock().disks.get(&(node.to_owned(), package.clone())).cloned()
     }
 
@@ -64,13 +64,13 @@ impl Truth {
     }
 
     /// The digest of the files that a user has put on a node in advance, to register them as the package `unit`.
-    pub fn preinstalled_digest(&self, node: &str, unit: &UnitId) -> Option<String> {
+    pub(crate) fn preinstalled_digest(&self, node: &str, unit: &UnitId) -> Option<String> {
         self.0.lock().preinstalled.get(&(node.to_owned(), unit.clone())).cloned()
     }
 
     /// Preinstalls files on every live node. If `first_override` is `Some(Some(other))`, the first node gets files with
     /// the digest `other`. If it is `Some(None)`, the first node gets no files.
-    pub fn preinstall(&self, unit: &UnitId, digest: &str, first_override: Option<Option<&str>>) {
+    pub(crate) fn preinstall(&self, unit: &UnitId, digest: &str, first_override: Option<Option<&str>>) {
         let mut state = self.0.lock();
         let nodes: Vec<String> = state.coordinators.keys().cloned().collect();
         for (index, node) in nodes.into_iter().enumerate() {
@@ -84,7 +84,7 @@ impl Truth {
     }
 
     /// Deletes a package's files from a node's disk.
-    pub fn delete_files(&self, node: &str, package: &PackageRef) {
+    pub(crate) fn delete_files(&self, node: &str, package: &PackageRef) {
         self.0.lock().disks.remove(&(node.to_owned(), package.clone()));
     }
 
@@ -102,7 +102,10 @@ impl Truth {
     }
 
     /// Picks two live dispatchers, which are the same one if only one is alive.
-    pub fn two_dispatchers(&self, rng: &mut WorkloadRng) -> Option<(DispatcherHandle, DispatcherHandle)> {
+    pub(crate) fn two_dispatchers(
+        &self,
+        rng: &mut WorkloadRng,
+    ) -> Option<(DispatcherHandle, DispatcherHandle)> {
         let live: Vec<_> = self.0.lock().dispatchers.values().cloned().collect();
         let first = rng.below(live.len());
         let one = live.get(first)?.clone();
@@ -111,7 +114,7 @@ impl Truth {
     }
 
     /// Records whether a package's coordinator, the node that creates it, is paused between its read and its write.
-    pub fn set_paused(&self, unit: &UnitId, paused: bool) {
+    pub(crate) fn set_paused(&self, unit: &UnitId, paused: bool) {
         let packages = &mut self.0.lock().paused;
         if paused {
             packages.insert(unit.clone())
@@ -121,18 +124,18 @@ impl Truth {
     }
 
     /// Returns a package whose coordinator is paused, so that a removal can race with the pending write.
-    pub fn paused_package(&self) -> Option<UnitId> {
+    pub(crate) fn paused_package(&self) -> Option<UnitId> {
         self.0.lock().paused.first().cloned()
     }
 
     /// Asks a random live node to create a package. Returns false if there is none.
-    pub fn send_create(&self, rng: &mut WorkloadRng, create: CreateRequest) -> bool {
+    pub(crate) fn send_create(&self, rng: &mut WorkloadRng, create: CreateRequest) -> bool {
         let live: Vec<_> = self.0.lock().coordinators.values().cloned().collect();
         rng.pick(&live).is_some_and(|node| node.send(create).is_ok())
     }
 
     /// Makes a dispatcher reachable until the result is dropped.
-    pub fn open_dispatcher(&self, session: Session) -> Registration {
+    pub(crate) fn open_dispatcher(&self, session: Session) -> Registration {
         let (alive, liveness) = watch::channel(());
         let name = session.me.node.clone();
         self.0.lock().dispatchers.insert(name.clone(), DispatcherHandle { session, liveness });
@@ -140,14 +143,18 @@ impl Truth {
     }
 
     /// Makes a node's coordinator reachable until the result is dropped.
-    pub fn open_coordinator(&self, name: &str, sender: mpsc::UnboundedSender<CreateRequest>) -> Registration {
+    pub(crate) fn open_coordinator(
+        &self,
+        name: &str,
+        sender: mpsc::UnboundedSender<CreateRequest>,
+    ) -> Registration {
         self.0.lock().coordinators.insert(name.to_owned(), sender);
         Registration { truth: self.clone(), name: name.to_owned(), _alive: None }
     }
 }
 
 /// Makes its process unreachable when dropped.
-pub struct Registration {
+pub(crate) struct Registration {
     truth: Truth,
     name: String,
     _alive: Option<watch::Sender<()>>,
@@ -162,14 +169,14 @@ impl Drop for Registration {
 }
 
 /// Records the start and, when dropped, the exit of a job's main(). `epoch` is the fencing token of the job's owner.
-pub struct MainProcess {
+pub(crate) struct MainProcess {
     env: Env,
     event: JobEvent,
     is_created: bool,
 }
 
 impl MainProcess {
-    pub fn start(
+    pub(crate) fn start(
         env: &Env,
         node: &NodeRef,
         trigger: &str,
@@ -191,7 +198,7 @@ impl MainProcess {
     }
 
     /// Records, once, that main() has reported its job as created.
-    pub fn created(&mut self) {
+    pub(crate) fn created(&mut self) {
         if std::mem::replace(&mut self.is_created, true) {
             return;
         }

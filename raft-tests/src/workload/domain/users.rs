@@ -36,7 +36,7 @@ fn user_session(client: &Client) -> Session {
 }
 
 /// Sends random requests about runs, jobs and *drains*, which move the jobs off a node.
-pub struct RunUser {
+pub(crate) struct RunUser {
     client: Client,
     truth: Truth,
     pause: Duration,
@@ -49,12 +49,12 @@ enum RunRequest {
 }
 
 impl RunUser {
-    pub fn new(client: Client, truth: Truth, pause: Duration) -> Self {
+    pub(crate) fn new(client: Client, truth: Truth, pause: Duration) -> Self {
         Self { client, truth, pause }
     }
 
     /// Sends requests until the workload ends. During recovery, it only ends drains and reads runs.
-    pub async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         let env = self.client.env.clone();
         env.until_over(async {
             let mut next_trigger = 0;
@@ -210,7 +210,7 @@ fn trigger_id(number: usize) -> TriggerId {
     format!("t{number}").parse().expect("a valid trigger")
 }
 
-pub async fn deploy(mut client: Client, truth: Truth, pause: Duration) {
+pub(crate) async fn deploy(mut client: Client, truth: Truth, pause: Duration) {
     let env = client.env.clone();
     env.until_over(async {
         loop {
@@ -287,7 +287,7 @@ async fn remove(client: &Client, view: &View, unit: UnitId, forced: bool) {
 
 /// Records, for each package, which nodes have a copy according to the store, and what is on their disks. It reads the
 /// disks between two reads of the store, and skips a package whose records changed, so each observation is consistent.
-pub async fn inspect(mut client: Client, truth: Truth, pause: Duration) {
+pub(crate) async fn inspect(mut client: Client, truth: Truth, pause: Duration) {
     let env = client.env.clone();
     env.until_over(async {
         loop {

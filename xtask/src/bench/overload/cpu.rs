@@ -13,10 +13,10 @@ const PERIOD_US: u32 = 20_000;
 const QUOTA_US: u32 = 1_600;
 
 /// A cgroup with a CPU quota. Drop it after its process has exited, because only an empty cgroup can be removed.
-pub struct CpuLimit(PathBuf);
+pub(crate) struct CpuLimit(PathBuf);
 
 impl CpuLimit {
-    pub fn create(member: usize) -> anyhow::Result<Self> {
+    pub(crate) fn create(member: usize) -> anyhow::Result<Self> {
         let name = format!("metastore-bench-{}-{member}", std::process::id());
         Self::create_named(&name).with_context(|| {
             format!(
@@ -42,7 +42,7 @@ impl CpuLimit {
     }
 
     /// Moves all threads of a process into the cgroup.
-    pub fn apply_to(&self, pid: &str) -> anyhow::Result<()> {
+    pub(crate) fn apply_to(&self, pid: &str) -> anyhow::Result<()> {
         self.set("cgroup.procs", pid).with_context(|| format!("moving {pid} into {}", self.0.display()))
     }
 

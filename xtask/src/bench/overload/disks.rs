@@ -19,13 +19,13 @@ const MIN_WRITE_BYTES: u32 = 512;
 const TURN_BYTES: u64 = 64 << 10;
 
 /// Controls the disks of all processes that one thread starts. Their writes fail once this value is dropped.
-pub struct LimitedDisks {
+pub(crate) struct LimitedDisks {
     is_limited: Arc<AtomicBool>,
 }
 
 impl LimitedDisks {
     /// Installs the filter on the calling thread for the rest of that thread's life. Each directory in `dir` is one disk.
-    pub fn install(dir: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn install(dir: &Path) -> anyhow::Result<Self> {
         let dir = dir.canonicalize()?;
         let listener = Listener::install([libc::SYS_write, libc::SYS_pwrite64], MIN_WRITE_BYTES)?;
         let disks = Self { is_limited: Arc::default() };
@@ -35,7 +35,7 @@ impl LimitedDisks {
     }
 
     /// Starts to limit the bandwidth.
-    pub fn limit(&self) {
+    pub(crate) fn limit(&self) {
         self.is_limited.store(true, Ordering::SeqCst);
     }
 }

@@ -26,7 +26,7 @@ const MAX_LATE_MS: f64 = 100.0;
 /// The points of the sweep.
 #[derive(Debug, Args)]
 #[group(id = "overload_sweep")]
-pub struct Sweep {
+pub(crate) struct Sweep {
     /// With --overload: what limits the capacity, with commas.
     #[arg(long, requires = "overload", value_delimiter = ',', default_values = ["disk", "cpu"])]
     limit: Vec<Limit>,
@@ -44,7 +44,7 @@ pub struct Sweep {
 
 impl Sweep {
     /// Whether the results can be plotted, which needs at least two offered loads.
-    pub fn has_curves(&self) -> bool {
+    pub(crate) fn has_curves(&self) -> bool {
         self.times.len() != 1
     }
 
@@ -98,7 +98,13 @@ impl Limit {
 
 /// Runs the trials, writes `overload.jsonl`, `overload.md` and the servers' logs to `out`, and prints the table. Each point
 /// is measured for `seconds`. Returns the number of points at which the load generator fell behind its schedule.
-pub fn run(sweep: &Sweep, peers: &[Peer], rounds: usize, seconds: u32, out: &Path) -> anyhow::Result<usize> {
+pub(crate) fn run(
+    sweep: &Sweep,
+    peers: &[Peer],
+    rounds: usize,
+    seconds: u32,
+    out: &Path,
+) -> anyhow::Result<usize> {
     if sweep.limit.contains(&Limit::Cpu) {
         cpu::CpuLimit::create(0)?; // Fails now, and not after the minutes that the disks take.
     }

@@ -34,13 +34,13 @@ const COLUMNS: [Column; 20] = [
     ("", |row| is_generator_late(row).then(|| "**the load generator was late**".into())),
 ];
 
-pub fn markdown(rows: &[Value]) -> String {
+pub(crate) fn markdown(rows: &[Value]) -> String {
     let headings = COLUMNS.map(|(heading, _)| heading).join(" | ");
     let lines: String = rows.iter().map(line).collect();
     format!("| {headings} |\n{}|\n{lines}", "|---".repeat(COLUMNS.len()))
 }
 
-pub fn line(row: &Value) -> String {
+pub(crate) fn line(row: &Value) -> String {
     format!("| {} |\n", COLUMNS.map(|(_, cell)| cell(row).unwrap_or_default()).join(" | "))
 }
 

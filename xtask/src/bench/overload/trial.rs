@@ -10,12 +10,12 @@ use super::{Limit, cpu::CpuLimit, disks::LimitedDisks};
 use crate::bench::{gateway::highest_term, load_that_may_fail, peers::Peer};
 use crate::servers::Servers;
 
-pub const MEMBERS: usize = 3;
+pub(crate) const MEMBERS: usize = 3;
 /// A multiple of [`MEMBERS`], so that all members get the same load.
 const CONNECTIONS: &str = "24";
 
 /// Runs `load flood` with these flags, and returns its report. Copies the servers' output to `log`.
-pub fn run(store: &Peer, limit: Limit, flags: &[&str], log: &Path) -> anyhow::Result<Value> {
+pub(crate) fn run(store: &Peer, limit: Limit, flags: &[&str], log: &Path) -> anyhow::Result<Value> {
     // The data is in memory, so that the machine's own disk adds no limit.
     let dir = tempfile::tempdir_in("/dev/shm")?;
     let row = Cluster::start(store, limit, dir.path()).and_then(|cluster| cluster.flood(limit, flags));

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use crate::bench::seccomp::Listener;
 
 /// Controls the sync delay of all processes that one thread starts. Their syncs fail once this value is dropped.
-pub struct SlowDisks(Arc<OnceLock<Duration>>);
+pub(crate) struct SlowDisks(Arc<OnceLock<Duration>>);
 
 impl SlowDisks {
     /// Installs the filter on the calling thread for the rest of that thread's life. Call it at most once per thread.
-    pub fn install() -> anyhow::Result<Self> {
+    pub(crate) fn install() -> anyhow::Result<Self> {
         let listener = Listener::install([libc::SYS_fsync, libc::SYS_fdatasync], 0)?;
         let disks = Self(Arc::default());
         let delay = Arc::downgrade(&disks.0);
@@ -20,7 +20,7 @@ impl SlowDisks {
     }
 
     /// From now on, every sync takes this much longer. Only the first call has an effect.
-    pub fn slow_down(&self, delay: Duration) {
+    pub(crate) fn slow_down(&self, delay: Duration) {
         self.0.get_or_init(|| delay);
     }
 }

@@ -11,13 +11,13 @@ use anyhow::Context as _;
 
 /// A TCP proxy that adds a round-trip time to one peer port. Once it is dropped, it refuses connections, as the port of a
 /// dead process does.
-pub struct SlowLink {
+pub(crate) struct SlowLink {
     pub address: String,
     is_closed: Arc<AtomicBool>,
 }
 
 impl SlowLink {
-    pub fn open(target: &str, round_trip: Duration) -> anyhow::Result<Self> {
+    pub(crate) fn open(target: &str, round_trip: Duration) -> anyhow::Result<Self> {
         // Use the target's port on another loopback address. A free port of 127.0.0.1 may be meant for a server that starts later.
         let address = target.replace("127.0.0.1", "127.0.0.2");
         let listener = TcpListener::bind(&address).with_context(|| format!("listening on {address}"))?;

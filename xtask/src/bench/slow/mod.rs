@@ -27,7 +27,7 @@ const MAX_RATIO: f64 = 1.5;
 
 /// The points of the sweep.
 #[derive(Debug, Args)]
-pub struct Sweep {
+pub(crate) struct Sweep {
     /// With --slow: the durations of a sync, with commas.
     #[arg(long, requires = "slow", value_delimiter = ',', default_values_t = [0, 30, 100, 300, 1000])]
     sync_ms: Vec<u64>,
@@ -44,7 +44,7 @@ pub struct Sweep {
 
 impl Sweep {
     /// Whether the results can be plotted. The x-axis is the fsync duration, so a plot needs at least two durations.
-    pub fn has_curves(&self) -> bool {
+    pub(crate) fn has_curves(&self) -> bool {
         self.sync_ms.len() > 1
     }
 }
@@ -81,7 +81,7 @@ struct Point {
 }
 
 /// Runs the trials, writes `slow.jsonl`, `slow.md` and the servers' logs to `out`, and prints the table.
-pub fn run(sweep: &Sweep, peers: &[Peer], rounds: usize, out: &Path) -> anyhow::Result<()> {
+pub(crate) fn run(sweep: &Sweep, peers: &[Peer], rounds: usize, out: &Path) -> anyhow::Result<()> {
     let mut points = Vec::new();
     for &fault in &sweep.leader {
         for &rtt_ms in &sweep.rtt_ms {

@@ -22,14 +22,14 @@ use crate::bench::peers::Peer;
 use crate::{servers::Servers, tools};
 
 /// A store that acknowledges no write for this long has an outage, which ends the trial.
-pub const OUTAGE: Duration = Duration::from_secs(30);
+pub(crate) const OUTAGE: Duration = Duration::from_secs(30);
 const MEMBERS: usize = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Clusters start one at a time, so that two never choose the same free port.
 static STARTING: Mutex<()> = Mutex::new(());
 
-pub struct Outcome {
+pub(crate) struct Outcome {
     /// Equals [`OUTAGE`] if the store had an outage.
     pub gap: Duration,
     /// The terms that passed since the disks were slowed.
@@ -39,7 +39,7 @@ pub struct Outcome {
 }
 
 /// Runs one trial, and copies the servers' output to `log`.
-pub fn run(store: &Peer, point: Point, log: &Path) -> anyhow::Result<Outcome> {
+pub(crate) fn run(store: &Peer, point: Point, log: &Path) -> anyhow::Result<Outcome> {
     // The data is in memory, so that the machine's own disk adds no delay.
     let dir = tempfile::tempdir_in("/dev/shm")?;
     // `SlowDisks` installs a permanent filter on the calling thread, so use a new thread.

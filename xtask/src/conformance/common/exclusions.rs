@@ -4,7 +4,7 @@
 
 /// A test that fails by design. It still runs, and must fail in the expected way.
 #[derive(Debug, Clone)]
-pub struct Exclusion {
+pub(crate) struct Exclusion {
     /// The full name of a test or subtest, as Go prints it.
     pub test: String,
     /// The test's output contains one of these texts.
@@ -12,7 +12,7 @@ pub struct Exclusion {
 }
 
 /// Every exclusion. Line numbers refer to the version of the suite in `raft-tests/conformance/go.mod`.
-pub fn all() -> Vec<Exclusion> {
+pub(crate) fn all() -> Vec<Exclusion> {
     // The test overwrites one key until the quota is full. Metastore's quota does not count history, so the test times out.
     let alarm = Exclusion { test: "TestAlarm".into(), symptoms: &["alarm_test.go:50", "alarm_test.go:51"] };
     [alarm].into_iter().chain(early_membership_changes()).chain(authority_header_tests()).collect()
@@ -51,7 +51,7 @@ fn authority_header_tests() -> impl Iterator<Item = Exclusion> {
 }
 
 /// Returns true if the suite skips `test` with any server. Any other skip means that a feature is missing.
-pub fn is_always_skipped(test: &str) -> bool {
+pub(crate) fn is_always_skipped(test: &str) -> bool {
     let stub_tests = ["TestDowngradeWith", "TestMoveLeaderWith", "TestSnapshotWith"];
     let needs_several_members = test.starts_with("TestVerifyHashKV") && test.ends_with("/NoTLS");
     // The suite skips single requests whose options etcd's RangeStream rejects. It must not skip a whole cluster config.

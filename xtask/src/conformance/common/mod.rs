@@ -28,7 +28,7 @@ const SHARD_TIMEOUT: &str = "15m";
 const ETCD_SCRIPT: &str = "#!/bin/sh\nexec \"${0%/*}/metastored\" etcd \"$@\"\n";
 
 /// Runs the tests whose name contains `--filter`.
-pub fn run(args: &Conformance) -> anyhow::Result<Outcome> {
+pub(crate) fn run(args: &Conformance) -> anyhow::Result<Outcome> {
     if let Some(program) = ["go", "ip", "unshare"].into_iter().find(|program| !on_path(program)) {
         return Ok(Outcome::Skipped(format!("no {program}")));
     }

@@ -6,7 +6,7 @@
 use super::exclusions::Exclusion;
 
 #[derive(Debug)]
-pub struct Shard {
+pub(crate) struct Shard {
     /// The full name of a test, which runs with its subtests.
     pub test: String,
     pub skipped_subtests: Vec<String>, // Excluded subtests, which have shards of their own.
@@ -14,7 +14,7 @@ pub struct Shard {
     pub expected_failure: Option<&'static [&'static str]>,
 }
 
-pub fn plan(tests: &[String], exclusions: &[Exclusion]) -> Vec<Shard> {
+pub(crate) fn plan(tests: &[String], exclusions: &[Exclusion]) -> Vec<Shard> {
     let excluded = || exclusions.iter().map(|exclusion| &exclusion.test);
     let regular = tests.iter().filter(|test| excluded().all(|name| name != *test)).map(|test| Shard {
         test: test.clone(),
@@ -29,18 +29,18 @@ pub fn plan(tests: &[String], exclusions: &[Exclusion]) -> Vec<Shard> {
     regular.chain(failing).collect()
 }
 
-pub fn is_subtest(name: &str, parent: &str) -> bool {
+pub(crate) fn is_subtest(name: &str, parent: &str) -> bool {
     name.strip_prefix(parent).is_some_and(|rest| rest.starts_with('/'))
 }
 
 impl Shard {
     /// The flags of a Go test binary that select exactly this shard.
-    pub fn selection_flags(&self) -> [String; 2] {
+    pub(crate) fn selection_flags(&self) -> [String; 2] {
         let skipped_subtests: Vec<_> = self.skipped_subtests.iter().map(|name| pattern(name)).collect();
         [format!("-test.run={}", pattern(&self.test)), format!("-test.skip={}", skipped_subtests.join("|"))]
     }
 
-    pub fn log_name(&self) -> String {
+    pub(crate) fn log_name(&self) -> String {
         self.test.replace(|c: char| !c.is_ascii_alphanumeric(), "_") + ".log"
     }
 }

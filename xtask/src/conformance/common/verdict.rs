@@ -10,7 +10,7 @@ use super::shard::{Shard, is_subtest};
 
 /// The results of one or more shards. A test that has subtests is counted only through them.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct SuiteVerdict {
+pub(crate) struct SuiteVerdict {
     pub passed: usize,
     pub skipped: usize,
     pub excluded: usize,
@@ -19,12 +19,12 @@ pub struct SuiteVerdict {
 }
 
 impl SuiteVerdict {
-    pub fn problem(text: String) -> Self {
+    pub(crate) fn problem(text: String) -> Self {
         Self { problems: vec![text], ..Self::default() }
     }
 
     /// Summarizes one shard for the progress output.
-    pub fn label(&self) -> &'static str {
+    pub(crate) fn label(&self) -> &'static str {
         match (self.problems.len(), self.excluded, self.passed) {
             (1.., ..) => "FAILED",
             (0, 1.., _) => "excluded",
@@ -56,7 +56,7 @@ enum TestResult {
 }
 
 /// Evaluates a shard by its output and by whether its process exited with 0.
-pub fn evaluate(shard: &Shard, output: &str, succeeded: bool) -> SuiteVerdict {
+pub(crate) fn evaluate(shard: &Shard, output: &str, succeeded: bool) -> SuiteVerdict {
     let results = parse_results(output);
     let test = &shard.test;
     match (shard.expected_failure, results.get(test.as_str())) {

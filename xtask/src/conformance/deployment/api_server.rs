@@ -12,7 +12,7 @@ use super::{Outcome, certificates, containers};
 use crate::shipped::prebuilt_or_debug;
 use crate::tools::{self, step};
 
-pub fn run() -> anyhow::Result<Outcome> {
+pub(crate) fn run() -> anyhow::Result<Outcome> {
     if let Some(skipped) = containers::skip_reason(&["helm", "kube-apiserver", "kubectl", "openssl"]) {
         return Ok(skipped);
     }

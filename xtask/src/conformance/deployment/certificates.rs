@@ -12,7 +12,7 @@ use super::{items, text};
 use crate::tools;
 
 /// Issues each `Certificate` among the chart's rendered `objects`, unless `secrets` has its directory already.
-pub fn issue(objects: &[Value], secrets: &Path) -> anyhow::Result<()> {
+pub(crate) fn issue(objects: &[Value], secrets: &Path) -> anyhow::Result<()> {
     let mut specs: Vec<_> =
         objects.iter().filter(|obj| obj["kind"] == "Certificate").map(|obj| &obj["spec"]).collect();
     specs.sort_by_key(|spec| spec["isCA"] != true); // CAs first, because they sign the others.
@@ -68,14 +68,14 @@ fn extensions(spec: &Value) -> Vec<String> {
 }
 
 /// Runs `secrets.sh`, which creates a CA and certificates in the directory `cluster`. Returns the Secrets' manifest.
-pub fn run_secrets_script(binaries: &Path, cluster: &Path, replicas: u32) -> anyhow::Result<String> {
+pub(crate) fn run_secrets_script(binaries: &Path, cluster: &Path, replicas: u32) -> anyhow::Result<String> {
     let path = format!("{}:{}", binaries.display(), std::env::var("PATH")?);
     let args =
         ["deploy/helm/secrets.sh", "--namespace", NAMESPACE, "--replicas", &replicas.to_string(), "--dir"];
     tools::output(tools::program("bash", &args).arg(cluster).env("PATH", path))
 }
 
-pub fn write_secrets(manifest: &str, secrets: &Path) -> anyhow::Result<()> {
+pub(crate) fn write_secrets(manifest: &str, secrets: &Path) -> anyhow::Result<()> {
     for secret in parse(manifest)? {
         let dir = secrets.join(text(&secret["metadata"]["name"]));
         fs::create_dir_all(&dir)?;

@@ -18,11 +18,11 @@ use crate::conformance::system_tests;
 use crate::tools;
 
 /// The first three bytes of every address. The bridge is host 1.
-pub const SUBNET: &str = "10.77.0";
+pub(crate) const SUBNET: &str = "10.77.0";
 const IMAGE_PATH: &str = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Returns a reason to skip the test if namespaces cannot be created, or if a tool or one of `programs` is missing.
-pub fn skip_reason(programs: &[&str]) -> Option<Outcome> {
+pub(crate) fn skip_reason(programs: &[&str]) -> Option<Outcome> {
     let try_unshare = || tools::output(&mut tools::program("unshare", &["--net", "--mount", "true"]));
     skip_without(&[&["curl", "ip", "nsenter", "setpriv", "unshare"][..], programs].concat()).or_else(|| {
         try_unshare().err().map(|_| Outcome::Skipped("no permission to create namespaces".into()))
@@ -30,7 +30,7 @@ pub fn skip_reason(programs: &[&str]) -> Option<Outcome> {
 }
 
 /// A child process that is killed when this value is dropped.
-pub struct Process(pub Child);
+pub(crate) struct Process(pub Child);
 
 impl Drop for Process {
     fn drop(&mut self) {
@@ -42,7 +42,7 @@ impl Drop for Process {
 
 impl Process {
     /// Starts `command`, and appends its output to `log`.
-    pub fn start(command: &mut Command, log: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn start(command: &mut Command, log: &Path) -> anyhow::Result<Self> {
         let log = File::options().create(true).append(true).open(log)?;
         let child = command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn();
         Ok(Self(child.with_context(|| format!("starting {command:?}"))?))
@@ -50,7 +50,7 @@ impl Process {
 }
 
 /// A network namespace, and the process that holds it.
-pub struct Namespace(Process);
+pub(crate) struct Namespace(Process);
 
 impl Namespace {
     fn new() -> anyhow::Result<Self> {
@@ -63,7 +63,7 @@ impl Namespace {
     }
 
     /// Returns a command that runs in the namespace, and dies with this process.
-    pub fn command(&self, args: &[&str]) -> Command {
+    pub(crate) fn command(&self, args: &[&str]) -> Command {
         let target = format!("--target={}", self.0.0.id());
         let mut command = tools::program("nsenter", &[&target, "--net", "setpriv", "--pdeathsig=KILL"]);
         command.args(args);
@@ -76,14 +76,14 @@ impl Namespace {
 }
 
 #[derive(Clone)]
-pub struct Mount {
+pub(crate) struct Mount {
     pub source: PathBuf,
     pub target: String,
     pub is_writable: bool,
 }
 
 #[derive(Clone, Default)]
-pub struct Spec {
+pub(crate) struct Spec {
     pub command: Vec<String>,
     pub env: BTreeMap<String, String>,
     pub mounts: Vec<Mount>,
@@ -110,7 +110,7 @@ impl Spec {
 }
 
 /// The network of a cluster, and the names that resolve in it.
-pub struct Network {
+pub(crate) struct Network {
     dir: PathBuf,
     /// The root file system of every container.
     image: PathBuf,
@@ -120,7 +120,7 @@ pub struct Network {
 
 impl Network {
     /// Creates a network in which no name resolves. Logs go to `dir`.
-    pub fn new(dir: &Path, image: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn new(dir: &Path, image: &Path) -> anyhow::Result<Self> {
         let hub = Namespace::new()?;
         hub.shell(&format!("ip link add name hub up type bridge; ip address add {SUBNET}.1/24 dev hub"))?;
         fs::create_dir_all(dir.join("staging"))?;
@@ -130,7 +130,7 @@ impl Network {
     }
 
     /// Rewrites the containers' `/etc/hosts`. Each entry is a name and the last byte of its address.
-    pub fn publish(&self, names: impl IntoIterator<Item = (String, u8)>) -> anyhow::Result<()> {
+    pub(crate) fn publish(&self, names: impl IntoIterator<Item = (String, u8)>) -> anyhow::Result<()> {
         let lines = names.into_iter().map(|(name, host)| format!("{SUBNET}.{host} {name}\n"));
         let hosts = self.dir.join("hosts");
         // The file is written in place, because containers have mounted it.
@@ -139,7 +139,7 @@ impl Network {
     }
 
     /// Starts a container at the address that ends in `host`.
-    pub fn start(&mut self, name: &str, host: u8, spec: Spec) -> anyhow::Result<Container> {
+    pub(crate) fn start(&mut self, name: &str, host: u8, spec: Spec) -> anyhow::Result<Container> {
         let namespace = Namespace::new()?;
         self.veth_count += 1;
         let (link, namespace_pid) = (self.veth_count, namespace.0.0.id());
@@ -163,13 +163,13 @@ impl Network {
     }
 
     /// Requests a URL as a kubelet's probe does, without verifying the server. Returns the body of a 2xx response.
-    pub fn get(&self, url: &str) -> anyhow::Result<String> {
+    pub(crate) fn get(&self, url: &str) -> anyhow::Result<String> {
         tools::output(&mut self.hub.command(&["curl", "-fsSk", "--noproxy", "*", "--max-time", "10", url]))
     }
 }
 
 /// A started container. Dropping it kills all its processes.
-pub struct Container {
+pub(crate) struct Container {
     /// The parent of the container's PID 1.
     process: Process,
     namespace: Namespace,
@@ -186,7 +186,7 @@ impl Container {
     }
 
     /// Returns a command that runs inside, as with `kubectl exec`.
-    pub fn exec(&self, program: &str, args: &[&str]) -> Command {
+    pub(crate) fn exec(&self, program: &str, args: &[&str]) -> Command {
         let target = format!("--target={}", self.init_pid());
         let mut command =
             tools::program("nsenter", &[&target, "--net", "--mount", "--pid", "--root", "--wd"]);
@@ -195,24 +195,24 @@ impl Container {
     }
 
     /// Sends a signal, such as `TERM`, to PID 1.
-    pub fn signal(&self, signal: &str) -> anyhow::Result<()> {
+    pub(crate) fn signal(&self, signal: &str) -> anyhow::Result<()> {
         tools::run(&mut tools::program("sh", &["-c", &format!("kill -{signal} {}", self.init_pid())]))
     }
 
     /// Disconnects and then kills the container, so that its peers see no connection close.
-    pub fn power_off(mut self) -> anyhow::Result<()> {
+    pub(crate) fn power_off(mut self) -> anyhow::Result<()> {
         self.namespace.shell("ip link delete eth0")?;
         self.signal("KILL")?;
         self.exit_status().map(drop)
     }
 
     /// Fails with the last line of the log if the container has exited.
-    pub fn check_running(&mut self) -> anyhow::Result<()> {
+    pub(crate) fn check_running(&mut self) -> anyhow::Result<()> {
         self.process.0.try_wait()?.map_or(Ok(()), |status| self.exit_error(status))
     }
 
     /// Waits until the container exits. Fails unless the exit code is 0.
-    pub fn wait(mut self) -> anyhow::Result<()> {
+    pub(crate) fn wait(mut self) -> anyhow::Result<()> {
         let status = self.exit_status()?;
         if status.success() { Ok(()) } else { self.exit_error(status) }
     }

@@ -14,13 +14,13 @@ use super::{eventually, items, scratch};
 use crate::tools;
 
 /// The server's port, in a network namespace of its own.
-pub const PORT: &str = "6443";
+pub(crate) const PORT: &str = "6443";
 /// A token file (`token,user,uid,group`). Helm runs as `installer`, who administers only the Helm release's namespace.
 const USERS: &str = "root,root,root,system:masters\ninstaller,installer,installer\n";
 const CONTROLLERS: &str = "statefulset,job,disruption,serviceaccount,clusterrole-aggregation";
 
 /// A control plane with the release's namespace. Dropping it stops its processes.
-pub struct ControlPlane {
+pub(crate) struct ControlPlane {
     processes: Vec<Process>,
     network: Network,
     pub dir: PathBuf, // Holds the logs, and the server's certificate as `ca.crt`.
@@ -28,7 +28,7 @@ pub struct ControlPlane {
 
 impl ControlPlane {
     /// Starts only the API server, with Metastore in place of etcd. Its files are in the scratch directory `name`.
-    pub fn without_controllers(binaries: &Path, name: &str) -> anyhow::Result<Self> {
+    pub(crate) fn without_controllers(binaries: &Path, name: &str) -> anyhow::Result<Self> {
         let dir = scratch(name)?;
         let mut plane = Self { processes: Vec::new(), network: Network::new(&dir, Path::new("/"))?, dir };
         plane.write_credentials()?;
@@ -48,7 +48,7 @@ impl ControlPlane {
     }
 
     /// Starts the server and the controllers, and waits until Helm's user may install a release.
-    pub fn start(binaries: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn start(binaries: &Path) -> anyhow::Result<Self> {
         let mut plane = Self::without_controllers(binaries, "chart-control-plane")?;
         let manager = format!(
             "kube-controller-manager --kubeconfig=root --leader-elect=false --secure-port=0 --controllers={CONTROLLERS}"
@@ -96,21 +96,21 @@ impl ControlPlane {
     }
 
     /// Returns a command that runs in the server's network namespace.
-    pub fn command(&self, args: &[&str]) -> Command {
+    pub(crate) fn command(&self, args: &[&str]) -> Command {
         let mut command = self.network.hub.command(args);
         command.env("NO_PROXY", "*").env("no_proxy", "*");
         command
     }
 
     /// Returns a command of kubectl or Helm that acts as `user`.
-    pub fn client(&self, user: &str, args: &[&str]) -> Command {
+    pub(crate) fn client(&self, user: &str, args: &[&str]) -> Command {
         let mut command = self.command(args);
         command.env("KUBECONFIG", self.dir.join(user)).env("KUBECACHEDIR", self.dir.join("cache"));
         command
     }
 
     /// Runs `helm VERB RELEASE ARGS` as the namespace's administrator.
-    pub fn helm(&self, verb: &str, args: &[&str]) -> anyhow::Result<String> {
+    pub(crate) fn helm(&self, verb: &str, args: &[&str]) -> anyhow::Result<String> {
         tools::output(self.client("installer", &["helm", verb, RELEASE]).args(args))
     }
 
@@ -120,24 +120,24 @@ impl ControlPlane {
         curl
     }
 
-    pub fn get(&self, path: &str) -> anyhow::Result<Value> {
+    pub(crate) fn get(&self, path: &str) -> anyhow::Result<Value> {
         Ok(serde_json::from_str(&tools::output(&mut self.curl(path))?)?)
     }
 
     /// Sends an object, or with `PATCH` a merge patch, and returns the response.
-    pub fn send(&self, method: &str, path: &str, body: &Value) -> anyhow::Result<Value> {
+    pub(crate) fn send(&self, method: &str, path: &str, body: &Value) -> anyhow::Result<Value> {
         let kind = if method == "PATCH" { "merge-patch+json" } else { "json" };
         let flags =
             ["-X", method, "-H", &format!("Content-Type: application/{kind}"), "-d", &body.to_string()];
         Ok(serde_json::from_str(&tools::output(self.curl(path).args(flags))?)?)
     }
 
-    pub fn list(&self, api: &str, resource: &str) -> anyhow::Result<Vec<Value>> {
+    pub(crate) fn list(&self, api: &str, resource: &str) -> anyhow::Result<Vec<Value>> {
         Ok(items(&self.get(&path(api, resource))?["items"]).cloned().collect())
     }
 }
 
 /// Returns the path of a resource in the release's namespace.
-pub fn path(api: &str, resource: &str) -> String {
+pub(crate) fn path(api: &str, resource: &str) -> String {
     format!("/{api}/namespaces/{NAMESPACE}/{resource}")
 }

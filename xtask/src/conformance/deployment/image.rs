@@ -19,7 +19,7 @@ use crate::tools::{self, step};
 const TAG: &str = "localhost/metastore-conformance";
 
 /// Builds only the Dockerfile's last stage, with locally built binaries. The base image must be in Buildah's storage.
-pub fn run() -> anyhow::Result<Outcome> {
+pub(crate) fn run() -> anyhow::Result<Outcome> {
     if let Some(skipped) = containers::skip_reason(&["buildah", "docker-compose", "mvn"]) {
         return Ok(skipped);
     }

@@ -14,7 +14,7 @@ use crate::{dist, tools};
 
 /// Installs the checkout's last commit into `target/conformance/installed`, and runs a job with the result.
 /// If `METASTORE_BIN` names a directory of prebuilt binaries, it uses those and skips the installation.
-pub fn from_git() -> anyhow::Result<Outcome> {
+pub(crate) fn from_git() -> anyhow::Result<Outcome> {
     if let Some(skipped) = skip_without(&["git", "java"]) {
         return Ok(skipped);
     }
@@ -56,7 +56,7 @@ fn cargo_install(work_dir: &Path) -> anyhow::Result<PathBuf> {
 }
 
 /// Writes and checks the archive, as `cargo xtask dist` does. `METASTORE_BIN` names the binaries to pack.
-pub fn from_archive() -> anyhow::Result<Outcome> {
+pub(crate) fn from_archive() -> anyhow::Result<Outcome> {
     if let Some(skipped) = skip_without(&["java", "mvn"]) {
         return Ok(skipped);
     }

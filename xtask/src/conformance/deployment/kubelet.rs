@@ -22,7 +22,7 @@ struct Pod {
 }
 
 /// One Helm release (installation) of the chart. Pods are named without the release's prefix, as in `replica-0`.
-pub struct Cluster {
+pub(crate) struct Cluster {
     pub dir: PathBuf,
     binaries: PathBuf,
     objects: Vec<Value>, // The rendered Kubernetes objects.
@@ -34,7 +34,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    pub fn new(dir_name: &str, binaries: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn new(dir_name: &str, binaries: &Path) -> anyhow::Result<Self> {
         let dir = scratch(dir_name)?;
         let network = Network::new(&dir, Path::new("/"))?;
         let (objects, pods, running) = Default::default();
@@ -42,7 +42,7 @@ impl Cluster {
     }
 
     /// Renders the chart and issues its certificates. It starts and stops no pod.
-    pub fn apply(&mut self, values: &str) -> anyhow::Result<()> {
+    pub(crate) fn apply(&mut self, values: &str) -> anyhow::Result<()> {
         self.objects = render(values)?;
         certificates::issue(&self.objects, &self.dir.join("secrets"))?;
         self.pods.clear();
@@ -61,26 +61,26 @@ impl Cluster {
     }
 
     /// Starts a pod at an address that no pod has had.
-    pub fn start(&mut self, name: &str) -> anyhow::Result<()> {
+    pub(crate) fn start(&mut self, name: &str) -> anyhow::Result<()> {
         self.last_host += 1;
         self.start_at(name, self.last_host)
     }
 
     /// Starts a pod at the address whose last byte is `host`.
-    pub fn start_at(&mut self, name: &str, host: u8) -> anyhow::Result<()> {
+    pub(crate) fn start_at(&mut self, name: &str, host: u8) -> anyhow::Result<()> {
         let spec = self.container_spec(name).with_context(|| format!("preparing pod {name}"))?;
         self.running.insert(name.to_owned(), self.network.start(name, host, spec)?);
         Ok(())
     }
 
     /// Starts a container that is not part of the release, at the address that ends in `host`.
-    pub fn start_other(&mut self, name: &str, host: u8, spec: Spec) -> anyhow::Result<Container> {
+    pub(crate) fn start_other(&mut self, name: &str, host: u8, spec: Spec) -> anyhow::Result<Container> {
         self.network.start(name, host, spec)
     }
 
     /// Starts the stopped pods of all StatefulSets, and waits until all pods are ready. It publishes their DNS names only
     /// after every pod has passed its startup probe.
-    pub fn start_servers(&mut self) -> anyhow::Result<()> {
+    pub(crate) fn start_servers(&mut self) -> anyhow::Result<()> {
         let stopped = self
             .pods
             .iter()
@@ -94,31 +94,31 @@ impl Cluster {
     }
 
     /// Points the DNS name of each running pod to its current address.
-    pub fn publish_names(&self) -> anyhow::Result<()> {
+    pub(crate) fn publish_names(&self) -> anyhow::Result<()> {
         let entry =
             |(name, pod): (&String, &Pod)| Some((pod.dns_name.clone()?, self.running.get(name)?.host));
         self.network.publish(self.pods.iter().filter_map(entry))
     }
 
     /// Removes a pod from `running` and returns its container, which still runs.
-    pub fn take(&mut self, name: &str) -> anyhow::Result<Container> {
+    pub(crate) fn take(&mut self, name: &str) -> anyhow::Result<Container> {
         self.running.remove(name).with_context(|| format!("pod {name} does not run"))
     }
 
     /// Deletes the running pods whose names start with `prefix`. Each must exit with code 0 on SIGTERM.
-    pub fn delete(&mut self, prefix: &str) -> anyhow::Result<()> {
+    pub(crate) fn delete(&mut self, prefix: &str) -> anyhow::Result<()> {
         let names: Vec<_> = self.running.keys().filter(|name| name.starts_with(prefix)).cloned().collect();
         names.iter().try_for_each(|name| self.running[name].signal("TERM"))?;
         names.iter().try_for_each(|name| self.take(name)?.wait())
     }
 
     /// Sends one of a pod's probes once. `kind` is the probe's field, such as `readinessProbe`.
-    pub fn probe(&self, name: &str, kind: &str) -> anyhow::Result<String> {
+    pub(crate) fn probe(&self, name: &str, kind: &str) -> anyhow::Result<String> {
         self.get(name, &self.pods[name].spec["containers"][0][kind]["httpGet"])
     }
 
     /// Sends a request that has the fields of a probe's `httpGet`.
-    pub fn get(&self, name: &str, request: &Value) -> anyhow::Result<String> {
+    pub(crate) fn get(&self, name: &str, request: &Value) -> anyhow::Result<String> {
         let mut ports = items(&self.pods[name].spec["containers"][0]["ports"]);
         let port =
             ports.find(|port| port["name"] == request["port"]).context("a probe names no port of its pod")?;
@@ -132,7 +132,7 @@ impl Cluster {
 
     /// Waits until every running pod passes this probe. A pod that exits is an error: Kubernetes would restart it, but
     /// only after a backoff.
-    pub fn wait_for_probe(&mut self, kind: &str) -> anyhow::Result<()> {
+    pub(crate) fn wait_for_probe(&mut self, kind: &str) -> anyhow::Result<()> {
         for name in self.running.keys().cloned().collect::<Vec<_>>() {
             eventually(&format!("{name} passes its {kind}"), || {
                 // `eventually` retries the outer error, a failed probe. The inner error, an exited pod, ends the wait.
@@ -146,7 +146,7 @@ impl Cluster {
     }
 
     /// Returns `kubectl exec` of metactl in the first replica's pod.
-    pub fn metactl(&self, args: &[&str]) -> Command {
+    pub(crate) fn metactl(&self, args: &[&str]) -> Command {
         self.running["replica-0"].exec("metactl", args)
     }
 

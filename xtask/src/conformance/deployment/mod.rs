@@ -3,13 +3,13 @@
 //!
 //! The checks need no container engine: the module `containers` runs the rendered commands in Linux namespaces.
 
-pub mod api_server;
+pub(crate) mod api_server;
 mod certificates;
-pub mod chart;
+pub(crate) mod chart;
 mod containers;
 mod control_plane;
-pub mod image;
-pub mod install;
+pub(crate) mod image;
+pub(crate) mod install;
 mod kubelet;
 mod manifests;
 

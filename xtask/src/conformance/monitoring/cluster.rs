@@ -20,7 +20,7 @@ const SETTINGS: [&str; 5] = [
 ];
 
 /// A running cluster. Its processes are killed when it is dropped.
-pub struct Cluster {
+pub(crate) struct Cluster {
     binaries: PathBuf,
     pub dir: PathBuf,
     /// The `KEY=VALUE` lines that `local-cluster.sh start` prints, such as `endpoints=...`.
@@ -31,7 +31,7 @@ pub struct Cluster {
 
 impl Cluster {
     /// Starts a cluster in `dir`. `flags` are those of `local-cluster.sh start`.
-    pub fn start(binaries: &Path, dir: PathBuf, flags: &str) -> anyhow::Result<Self> {
+    pub(crate) fn start(binaries: &Path, dir: PathBuf, flags: &str) -> anyhow::Result<Self> {
         let mut cluster =
             Self { binaries: binaries.to_owned(), dir, description: String::new(), schedule: None };
         let mut start = cluster.script(&["start"]);
@@ -41,7 +41,7 @@ impl Cluster {
     }
 
     /// Starts the backup schedule, or restarts it on the same address with other `flags`.
-    pub fn schedule_backups(&mut self, flags: &str) -> anyhow::Result<()> {
+    pub(crate) fn schedule_backups(&mut self, flags: &str) -> anyhow::Result<()> {
         let address = match self.kill_schedule() {
             Some(address) => address,
             None => TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string(),
@@ -61,18 +61,18 @@ impl Cluster {
         Some(address)
     }
 
-    pub fn backup_address(&self) -> Option<&str> {
+    pub(crate) fn backup_address(&self) -> Option<&str> {
         self.schedule.as_ref().map(|(_, address)| address.as_str())
     }
 
-    pub fn dispatcher_url(&self) -> anyhow::Result<String> {
+    pub(crate) fn dispatcher_url(&self) -> anyhow::Result<String> {
         let url =
             fs::read_to_string(self.dir.join("dispatcher-1.url")).context("reading a dispatcher's URL")?;
         Ok(url.trim().to_owned())
     }
 
     /// Returns metactl for this cluster, with arguments that are separated by spaces.
-    pub fn metactl(&self, arguments: &str) -> Command {
+    pub(crate) fn metactl(&self, arguments: &str) -> Command {
         let value_of =
             |key| self.description.lines().find_map(|line| line.strip_prefix(key)).unwrap_or_default();
         let mut command = tools::program(&self.binaries.join("metactl").to_string_lossy(), &[]);
@@ -83,16 +83,16 @@ impl Cluster {
     }
 
     /// Runs metactl, which must succeed.
-    pub fn run(&self, arguments: &str) -> anyhow::Result<()> {
+    pub(crate) fn run(&self, arguments: &str) -> anyhow::Result<()> {
         tools::output(&mut self.metactl(arguments)).map(drop)
     }
 
-    pub fn kill(&self, name: &str) -> anyhow::Result<()> {
+    pub(crate) fn kill(&self, name: &str) -> anyhow::Result<()> {
         tools::output(&mut self.script(&["kill", name])).map(drop)
     }
 
     /// Kills a process, and starts it with a further `KEY=VALUE`.
-    pub fn restart_with(&self, name: &str, setting: &str) -> anyhow::Result<()> {
+    pub(crate) fn restart_with(&self, name: &str, setting: &str) -> anyhow::Result<()> {
         self.kill(name)?;
         let file = self.dir.join(format!("{name}.args"));
         fs::write(&file, format!("{}--set\n{setting}\n", fs::read_to_string(&file)?))?;
@@ -100,7 +100,7 @@ impl Cluster {
     }
 
     /// Fails if a log shows a denied request or a failed control loop, unless a regex in `expected_errors` matches it.
-    pub fn check_logs(&self, expected_errors: &[&str]) -> anyhow::Result<()> {
+    pub(crate) fn check_logs(&self, expected_errors: &[&str]) -> anyhow::Result<()> {
         let mut check = tools::program("python3", &["system-tests/systest/harness/own_faults.py"]);
         tools::run(check.arg(&self.dir).args(expected_errors))
     }

@@ -14,14 +14,14 @@ const TARGET_LABELS: [&str; 2] = ["metastore_cluster", "metastore_role"];
 /// The manual's page that has a section for each alert.
 const RUNBOOK: &str = "docs/operate/alerts.md";
 
-pub const CLUSTER_DASHBOARD: &str = "dashboard.json";
-pub const DEPLOYMENTS_DASHBOARD: &str = "deployments-dashboard.json";
+pub(crate) const CLUSTER_DASHBOARD: &str = "dashboard.json";
+pub(crate) const DEPLOYMENTS_DASHBOARD: &str = "deployments-dashboard.json";
 
-pub fn directory() -> PathBuf {
+pub(crate) fn directory() -> PathBuf {
     tools::root().join("deploy/monitoring")
 }
 
-pub fn read(name: &str) -> anyhow::Result<String> {
+pub(crate) fn read(name: &str) -> anyhow::Result<String> {
     std::fs::read_to_string(directory().join(name))
         .with_context(|| format!("reading deploy/monitoring/{name}"))
 }
@@ -34,7 +34,7 @@ fn rules() -> anyhow::Result<Vec<(String, String)>> {
 }
 
 /// Checks that each rule links to its own section of the manual, which states the rule's severity and delay.
-pub fn check_runbooks() -> anyhow::Result<()> {
+pub(crate) fn check_runbooks() -> anyhow::Result<()> {
     let page = std::fs::read_to_string(tools::root().join(RUNBOOK)).context(RUNBOOK)?;
     let rules = rules()?;
     for (name, rule) in &rules {
@@ -51,18 +51,18 @@ pub fn check_runbooks() -> anyhow::Result<()> {
 }
 
 /// Returns the queries of all panels of a dashboard, with Grafana's variables still in them.
-pub fn dashboard_queries(file: &str) -> anyhow::Result<Vec<String>> {
+pub(crate) fn dashboard_queries(file: &str) -> anyhow::Result<Vec<String>> {
     let dashboard: Value = serde_json::from_str(&read(file)?)?;
     let targets = items(&dashboard["panels"]).flat_map(|panel| items(&panel["targets"]));
     targets.map(|target| Ok(target["expr"].as_str().context("a target has no expr")?.to_owned())).collect()
 }
 
-pub fn items(array: &Value) -> impl Iterator<Item = &Value> {
+pub(crate) fn items(array: &Value) -> impl Iterator<Item = &Value> {
     array.as_array().into_iter().flatten()
 }
 
 /// Returns the PromQL selectors in a text: each metric name, with its `{label matchers}` if it has any.
-pub fn selectors(text: &str) -> Vec<&str> {
+pub(crate) fn selectors(text: &str) -> Vec<&str> {
     let is_name_char = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let (mut found, mut rest) = (Vec::new(), text);
     while let Some(start) = rest.find(is_name_char) {

@@ -52,7 +52,7 @@ const RENDER_SCRIPT: &str = "
     }";
 
 /// Needs Go, `jsonnet` and `prometheus`. After a failure, the logs and data stay in `target/conformance/mixin`.
-pub fn run() -> anyhow::Result<Outcome> {
+pub(crate) fn run() -> anyhow::Result<Outcome> {
     if let Some(missing) = ["go", "jsonnet", "prometheus"].into_iter().find(|program| !on_path(program)) {
         return Ok(Outcome::Skipped(format!("no {missing}")));
     }

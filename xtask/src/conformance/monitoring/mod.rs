@@ -6,7 +6,7 @@
 
 mod cluster;
 mod files;
-pub mod mixin;
+pub(crate) mod mixin;
 mod named;
 mod prometheus;
 
@@ -42,7 +42,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Needs `prometheus` and `promtool`. After a failure, the logs and data stay in `target/conformance/monitoring`.
-pub fn run() -> anyhow::Result<Outcome> {
+pub(crate) fn run() -> anyhow::Result<Outcome> {
     files::check_runbooks()?;
     if let Some(missing) = ["prometheus", "promtool"].into_iter().find(|program| !on_path(program)) {
         return Ok(Outcome::Skipped(format!("no {missing}")));

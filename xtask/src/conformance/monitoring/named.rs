@@ -12,12 +12,12 @@ use super::{SECURED_CLUSTER, files, has_data, wait_until};
 use crate::tools;
 
 /// True if a PromQL selector is for a metric of one deployment or schedule. Many of these exist only during a problem.
-pub fn selects_by_name(selector: &str) -> bool {
+pub(crate) fn selects_by_name(selector: &str) -> bool {
     selector.starts_with("metastore_deployment_") || selector.starts_with("metastore_schedule_")
 }
 
 /// The suspended deployment and the paused schedule remain in the cluster afterwards.
-pub fn check(cluster: &Cluster, prometheus: &Prometheus) -> anyhow::Result<()> {
+pub(crate) fn check(cluster: &Cluster, prometheus: &Prometheus) -> anyhow::Result<()> {
     let jar = tools::root().join("examples/hello.jar");
     // `args` make the job exit at once with code 1. The schedule is due only on 29 February, so it is triggered below.
     let run = serde_json::json!({ "jar": jar, "args": ["0", "0", "1"], "config": { "restart-strategy.type": "none" } });

@@ -16,7 +16,7 @@ use super::files::{self, items};
 const GLOBAL: &str = "global: { scrape_interval: 1s, evaluation_interval: 1s }\nrule_files: [alerts.yml]\n";
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub struct Prometheus {
+pub(crate) struct Prometheus {
     process: Child,
     address: String,
 }
@@ -25,7 +25,7 @@ impl Prometheus {
     /// Starts in `dir`. Each pair is the file name of an example configuration, and the cluster that it should scrape.
     ///
     /// It removes the rules' `for` clauses, so that an alert fires as soon as its condition holds.
-    pub fn start(dir: &Path, examples: [(&str, &Cluster); 2]) -> anyhow::Result<Self> {
+    pub(crate) fn start(dir: &Path, examples: [(&str, &Cluster); 2]) -> anyhow::Result<Self> {
         let mut jobs = String::new();
         for (example, cluster) in examples {
             jobs += &retarget(&files::read(example)?, cluster)?;
@@ -36,7 +36,7 @@ impl Prometheus {
     }
 
     /// Starts in `dir`, with a YAML list of scrape jobs and the text of a rule file.
-    pub fn start_with(dir: &Path, jobs: &str, rules: &str) -> anyhow::Result<Self> {
+    pub(crate) fn start_with(dir: &Path, jobs: &str, rules: &str) -> anyhow::Result<Self> {
         fs::write(dir.join("prometheus.yml"), format!("{GLOBAL}scrape_configs:\n{jobs}"))?;
         fs::write(dir.join("alerts.yml"), rules)?;
         let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
@@ -47,7 +47,7 @@ impl Prometheus {
         Ok(Self { process: command.spawn().context("starting prometheus")?, address })
     }
 
-    pub fn query(&self, query: &str) -> anyhow::Result<Vec<Value>> {
+    pub(crate) fn query(&self, query: &str) -> anyhow::Result<Vec<Value>> {
         let encoded: Vec<_> = query.bytes().map(|byte| format!("%{byte:02x}")).collect();
         let data =
             self.get(&format!("query?query={}", encoded.concat())).with_context(|| query.to_owned())?;
@@ -55,7 +55,7 @@ impl Prometheus {
     }
 
     /// Returns every rule with its query, its health and its active alerts.
-    pub fn rules(&self) -> anyhow::Result<Vec<Value>> {
+    pub(crate) fn rules(&self) -> anyhow::Result<Vec<Value>> {
         Ok(items(&self.get("rules")?["groups"]).flat_map(|group| items(&group["rules"])).cloned().collect())
     }
 

@@ -11,9 +11,9 @@ use tonic::{Code, Request};
 
 use crate::client::describe;
 
-pub const DEADLINE: Duration = Duration::from_secs(2);
+pub(crate) const DEADLINE: Duration = Duration::from_secs(2);
 
-pub enum Failure {
+pub(crate) enum Failure {
     Rejected,
     TimedOut,
     NoLeader,
@@ -21,7 +21,7 @@ pub enum Failure {
 }
 
 /// Succeeds only if the put is acknowledged within [`DEADLINE`], which the server learns from `grpc-timeout`.
-pub async fn put(mut kv: KvClient<Channel>, put: PutRequest) -> Result<(), Failure> {
+pub(crate) async fn put(mut kv: KvClient<Channel>, put: PutRequest) -> Result<(), Failure> {
     let sent_at = Instant::now();
     let mut request = Request::new(put);
     request.set_timeout(DEADLINE);

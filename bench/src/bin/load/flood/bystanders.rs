@@ -20,16 +20,16 @@ const LIGHT_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A client with one connection to each member, of which each put takes a random one.
-pub struct LightClient(Vec<KvClient<Channel>>);
+pub(crate) struct LightClient(Vec<KvClient<Channel>>);
 
-pub struct LightPuts {
+pub(crate) struct LightPuts {
     pub sent: usize,
     pub acknowledged: usize,
 }
 
 impl LightClient {
     /// Connects as another caller than the flood.
-    pub async fn connect(options: &Options) -> Result<Self> {
+    pub(crate) async fn connect(options: &Options) -> Result<Self> {
         Self::connect_from(options, Some(LIGHT_ADDRESS)).await
     }
 
@@ -42,7 +42,7 @@ impl LightClient {
         Ok(Self(members))
     }
 
-    pub async fn put_until(&self, end: Instant) -> LightPuts {
+    pub(crate) async fn put_until(&self, end: Instant) -> LightPuts {
         let (mut ticks, mut puts) = (interval(INTERVAL), JoinSet::new());
         while ticks.tick().await < end {
             self.send(&mut puts);
@@ -59,7 +59,7 @@ impl LightClient {
 
 /// Returns the time from `flood_end` to the acknowledgement of a later put, or `None` after [`RECOVERY_TIMEOUT`]. The puts
 /// come from the flood's address, so that a server's preference for other callers cannot hide its backlog.
-pub async fn recovery(options: &Options, flood_end: Instant) -> Result<Option<Duration>> {
+pub(crate) async fn recovery(options: &Options, flood_end: Instant) -> Result<Option<Duration>> {
     let client = LightClient::connect_from(options, None).await?;
     sleep_until(flood_end).await;
     let (mut ticks, mut puts) = (interval(INTERVAL), JoinSet::new());

@@ -18,16 +18,16 @@ use tonic::transport::Channel;
 use crate::client::{endpoint, open};
 use crate::options::Options;
 
-pub const LEASES: u32 = 6;
+pub(crate) const LEASES: u32 = 6;
 const TTL: Duration = Duration::from_secs(10);
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The task that holds each lease. It ends when its lease is lost.
-pub struct Leases(Vec<JoinHandle<()>>);
+pub(crate) struct Leases(Vec<JoinHandle<()>>);
 
 impl Leases {
     /// Each lease has its own connection, from the flood's address.
-    pub async fn grant(options: &Options) -> Result<Self> {
+    pub(crate) async fn grant(options: &Options) -> Result<Self> {
         let mut holders = Vec::new();
         for number in 0..LEASES {
             let mut client = LeaseClient::new(open(options, endpoint(options, number)?).await?);
@@ -38,7 +38,7 @@ impl Leases {
         Ok(Self(holders))
     }
 
-    pub fn lost(&self) -> usize {
+    pub(crate) fn lost(&self) -> usize {
         self.0.iter().filter(|holder| holder.is_finished()).count()
     }
 }

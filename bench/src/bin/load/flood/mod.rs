@@ -32,7 +32,7 @@ const OPEN_WARM_UP: Duration = attempt::DEADLINE.saturating_mul(2);
 const CLOSED_WARM_UP: Duration = Duration::from_secs(2);
 
 /// Runs the flood, and returns its report.
-pub async fn run(options: &Arc<Options>, clients: &[Client]) -> Result<Value> {
+pub(crate) async fn run(options: &Arc<Options>, clients: &[Client]) -> Result<Value> {
     let Some(rate) = options.rate else {
         let flood = Flood::new(options, clients, CLOSED_WARM_UP);
         let closed_loop = join_all((0..options.clients as usize).map(|number| flood.put_until_end(number)));

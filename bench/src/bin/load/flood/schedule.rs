@@ -24,7 +24,7 @@ struct Put {
 }
 
 /// Sends `rate` attempts a second until the flood ends. Returns how late each was sent, which shows an overloaded generator.
-pub async fn run(flood: Arc<Flood>, rate: u32) -> Latencies {
+pub(crate) async fn run(flood: Arc<Flood>, rate: u32) -> Latencies {
     let (retry_sender, mut due_retries) = unbounded_channel();
     let send = |connection, put| {
         tokio::spawn(attempt(Arc::clone(&flood), connection, put, retry_sender.clone()));

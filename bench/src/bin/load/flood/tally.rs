@@ -11,7 +11,7 @@ use crate::metrics::{Outcomes, Usage, report};
 use crate::options::Options;
 
 #[derive(Default)]
-pub struct Tally {
+pub(crate) struct Tally {
     pub sent: u64,
     /// The acknowledged attempts, and the errors that have no counter here.
     outcomes: Outcomes,
@@ -21,7 +21,7 @@ pub struct Tally {
 }
 
 impl Tally {
-    pub fn add(&mut self, result: Result<(), Failure>, latency: Duration) {
+    pub(crate) fn add(&mut self, result: Result<(), Failure>, latency: Duration) {
         match result {
             Ok(()) => self.outcomes.latencies.push(latency),
             Err(Failure::Rejected) => self.rejections.push(latency),
@@ -32,7 +32,7 @@ impl Tally {
     }
 
     /// Extends the usual report, in which `a_second` is then the goodput.
-    pub fn report(&self, options: &Options, before: &Usage, after: &Usage) -> Value {
+    pub(crate) fn report(&self, options: &Options, before: &Usage, after: &Usage) -> Value {
         let mut row = report(options, &self.outcomes, before, after);
         row["sent"] = self.sent.into();
         row["rejected"] = self.rejections.count().into();

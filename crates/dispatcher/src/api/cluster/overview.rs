@@ -18,7 +18,7 @@ use crate::state::AppState;
 use crate::state::reader::StoreReader;
 
 /// Handles `GET /overview`, which counts nodes, slots and jobs.
-pub async fn overview(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn overview(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let freshness = freshness_of(&request)?;
     let counts = count_jobs(&StoreReader::new(&app, freshness)).await?;
     let known = app.live_jobs(freshness).await?;
@@ -50,7 +50,7 @@ pub async fn overview(State(app): State<AppState>, request: Request) -> Result<R
 }
 
 /// Handles `GET /config`, which configures Flink's web UI.
-pub async fn config(State(app): State<AppState>) -> Response {
+pub(crate) async fn config(State(app): State<AppState>) -> Response {
     respond::ok(&Config {
         refresh_interval: 3_000,
         timezone_name: "Coordinated Universal Time",
@@ -67,7 +67,10 @@ pub async fn config(State(app): State<AppState>) -> Response {
 }
 
 /// Handles `GET /taskmanagers`, which lists the nodes.
-pub async fn task_managers(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn task_managers(
+    State(app): State<AppState>,
+    request: Request,
+) -> Result<Response, ApiError> {
     let known = app.live_jobs(freshness_of(&request)?).await?;
     let servers = NodeFacts::all(&known)?.into_iter().filter(|node| node.node.is_server());
     let servers: Vec<Value> = servers.map(|node| node.to_task_manager()).collect();
@@ -77,7 +80,7 @@ pub async fn task_managers(State(app): State<AppState>, request: Request) -> Res
 /// Lists the live dispatchers and nodes.
 #[utoipa::path(get, path = "/nodes", tag = "nodes", operation_id = "nodes", params(Stale),
     responses((status = 200, description = "The live processes", body = Nodes)))]
-pub async fn nodes(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn nodes(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let freshness = Stale::of(&request)?.freshness();
     let known = app.live_jobs(freshness).await?;
     let mut nodes: Vec<_> = NodeFacts::all(&known)?.into_iter().map(NodeFacts::into_row).collect();

@@ -37,7 +37,7 @@ struct Target {
 #[utoipa::path(get, path = "/reconcilers", tag = "nodes", operation_id = "reconcilers",
     params(("local" = Option<bool>, Query, description = "Report only this dispatcher's reconcilers")),
     responses((status = 200, description = "The status of each reconciler", body = Reconcilers)))]
-pub async fn reconcilers(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn reconcilers(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let query = parameters_of(&request, &["local"])?;
     let is_limited = actor_of(&request).audience().is_limited();
     if flag_of(&query, "local")? {

@@ -25,7 +25,7 @@ use crate::state::{AppState, Freshness};
 #[utoipa::path(get, path = "/records", tag = "about", operation_id = "records",
     params(("select" = String, Query, description = "Up to 16 keys and prefixes, separated by commas; a prefix ends with a slash")),
     responses((status = 200, description = "The records", body = Export)))]
-pub async fn read(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn read(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let app = app.visible_to(request.extensions());
     let scope = scope_of(&parameters_of(&request, &["select"])?)?;
     let (view, actor) = (app.fresh(scope).await?, actor_of(&request));
@@ -39,7 +39,7 @@ pub async fn read(State(app): State<AppState>, request: Request) -> Result<Respo
 #[utoipa::path(get, path = "/records/live", tag = "about", operation_id = "live_records",
     params(("select" = Option<String>, Query, description = "Further keys and prefixes, as for /records")),
     responses((status = 200, description = "The records", body = LiveExport)))]
-pub async fn read_live(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn read_live(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let app = app.visible_to(request.extensions());
     let query = parameters_of(&request, &["select"])?;
     let extra = if query.get("select").is_some() { scope_of(&query)? } else { Scope::default() };
@@ -55,7 +55,7 @@ pub async fn read_live(State(app): State<AppState>, request: Request) -> Result<
         ("after" = Option<i64>, Query, description = "The revision that /records returned; 0 by default"),
         ("wait" = Option<String>, Query, description = "How long to wait, such as 10s; the default and maximum is 5m")),
     responses((status = 200, description = "Whether to read the records again", body = RecordChanges)))]
-pub async fn changes(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn changes(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let query = parameters_of(&request, &["select", "after", "wait"])?;
     let wait = wait_of(&query)?.unwrap_or(LONGEST_WAIT);
     let after = number_of::<Revision>(&query, "after", "a revision")?;
@@ -74,7 +74,7 @@ pub async fn changes(State(app): State<AppState>, request: Request) -> Result<Re
 #[utoipa::path(get, path = "/records/job-ids", tag = "about", operation_id = "job_ids",
     params(("prefix" = String, Query, description = "The first 1 to 32 hexadecimal digits of a job id")),
     responses((status = 200, description = "The matching ids; empty if there is none", body = MatchingJobIds)))]
-pub async fn job_ids(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn job_ids(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let app = app.visible_to(request.extensions());
     let prefix: JobIdPrefix =
         parameters_of(&request, &["prefix"])?.get("prefix").unwrap_or_default().parse()?;

@@ -38,7 +38,7 @@ const JVM_METRICS: [&str; 20] = [
 ];
 
 /// Handles `GET /taskmanagers/:taskmanagerid`.
-pub async fn details(
+pub(crate) async fn details(
     State(app): State<AppState>,
     Path(id): Path<String>,
     request: Request,

@@ -1,7 +1,7 @@
 //! Defines the version and commit that are reported in place of Flink's.
 
 /// Metastore's version, which responses report in place of Flink's.
-pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The text that responses report in place of Flink's commit id.
-pub const COMMIT: &str = "metastore";
+pub(crate) const COMMIT: &str = "metastore";

@@ -21,7 +21,7 @@ use crate::state::AppState;
 use crate::state::capacity::Caller;
 
 /// Returns Flink's response unchanged, or 501 with the reason why the cluster cannot serve the route.
-pub async fn run_application(
+pub(crate) async fn run_application(
     State(app): State<AppState>,
     path: Path<String>,
     request: Request,

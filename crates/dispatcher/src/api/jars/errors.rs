@@ -6,7 +6,7 @@ use flink_rest::RestError;
 pub(super) const COMPLETION: &str = "java.util.concurrent.CompletionException: ";
 
 /// Returns Flink's 500 for a missing JAR.
-pub fn missing_jar(jar_id: &str) -> RestError {
+pub(crate) fn missing_jar(jar_id: &str) -> RestError {
     RestError::internal(format!(
         "{COMPLETION}{}: Jar file /flink-web-upload/{jar_id} does not exist",
         flink_rest::error::REST_HANDLER_EXCEPTION

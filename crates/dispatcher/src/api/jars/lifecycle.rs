@@ -62,7 +62,7 @@ struct UploadedJar {
     responses((status = 200, description = "The JAR is stored", body = UploadedJar),
         (status = 400, description = "The form does not consist of exactly one file whose name ends with `.jar`", body = ErrorResponse),
         (status = 413, description = "The JAR is too large", body = ErrorResponse)))]
-pub async fn upload(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn upload(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     app.check_submit_enabled()?;
     let actor = actor_of(&request);
     let key = idempotency_key(request.headers())?.filter(|key| !key.is_empty());
@@ -162,7 +162,7 @@ fn upload_error(error: FormError) -> RestError {
 }
 
 /// Handles `GET /jars`, which lists the uploaded JARs.
-pub async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let app = app.visible_to(request.extensions());
     let view = app.view(Scope::default().and_all::<JarKey>(), freshness_of(&request)?).await?;
     let files = jars(&view)?.into_iter().map(|(id, jar)| JarFile {
@@ -175,7 +175,7 @@ pub async fn list(State(app): State<AppState>, request: Request) -> Result<Respo
 }
 
 /// Handles `DELETE /jars/:jarid`. The id is deleted immediately, and the package once no job uses it.
-pub async fn delete(
+pub(crate) async fn delete(
     State(app): State<AppState>,
     path: Path<String>,
     request: Request,
@@ -215,7 +215,7 @@ pub async fn delete(
 
 /// Handles `GET` and `POST /jars/:jarid/plan`. Building the plan runs main(), which needs a Flink cluster. The JAR is
 /// uploaded there for the duration of the request.
-pub async fn plan(
+pub(crate) async fn plan(
     State(app): State<AppState>,
     path: Path<String>,
     request: Request,

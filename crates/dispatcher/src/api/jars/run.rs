@@ -41,7 +41,7 @@ struct Created<'a> {
 }
 
 /// Handles the request. The run continues if the client disconnects.
-pub async fn run(
+pub(crate) async fn run(
     State(app): State<AppState>,
     path: Path<String>,
     request: Request,

@@ -11,7 +11,7 @@ use crate::params::{check_ids, freshness_of, path_parameter};
 use crate::state::AppState;
 
 /// Handles `GET /jobs/:jobid/checkpoints`, which returns empty statistics.
-pub async fn checkpoints(
+pub(crate) async fn checkpoints(
     State(app): State<AppState>,
     Path(id): Path<String>,
     request: Request,
@@ -21,7 +21,7 @@ pub async fn checkpoints(
 }
 
 /// Returns Flink's 404 for `GET /jobs/:jobid/checkpoints/config`.
-pub async fn config(
+pub(crate) async fn config(
     State(app): State<AppState>,
     Path(id): Path<String>,
     request: Request,
@@ -32,7 +32,7 @@ pub async fn config(
 }
 
 /// Returns Flink's 404 for `GET /jobs/:jobid/checkpoints/details/:checkpointid` and the route below it.
-pub async fn details(
+pub(crate) async fn details(
     State(app): State<AppState>,
     parameters: RawPathParams,
     request: Request,

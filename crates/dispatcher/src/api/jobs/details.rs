@@ -20,7 +20,7 @@ use crate::params::{actor_of, check_ids, freshness_of, path_parameter, query_of}
 use crate::state::AppState;
 
 /// Handles `GET /jobs/:jobid/exceptions`, which returns the job's recorded failures.
-pub async fn exceptions(
+pub(crate) async fn exceptions(
     State(app): State<AppState>,
     Path(id): Path<String>,
     request: Request,
@@ -72,7 +72,7 @@ fn settings_for(app: &AppState, request: &Request, job: &Job) -> BTreeMap<String
 }
 
 /// Handles `GET /jobs/:jobid/config`.
-pub async fn config(
+pub(crate) async fn config(
     State(app): State<AppState>,
     Path(id): Path<String>,
     request: Request,
@@ -109,7 +109,7 @@ fn describe_strategy(strategy: &RestartStrategy) -> String {
 
 /// Handles `GET /jobs/:jobid/jobmanager/config`, which returns the job's configuration and the defaults that were
 /// applied.
-pub async fn job_manager_config(
+pub(crate) async fn job_manager_config(
     State(app): State<AppState>,
     Path(id): Path<String>,
     request: Request,
@@ -125,7 +125,7 @@ pub async fn job_manager_config(
 }
 
 /// Handles `GET /jobs/:jobid/plan`. The plan of a process job has no nodes.
-pub async fn plan(
+pub(crate) async fn plan(
     State(app): State<AppState>,
     Path(id): Path<String>,
     request: Request,
@@ -136,7 +136,7 @@ pub async fn plan(
 
 /// Handles `GET /jobs/:jobid/metrics`, which lists the metric names, or the values of those in `get`. As in Flink,
 /// unknown names are omitted.
-pub async fn metrics(
+pub(crate) async fn metrics(
     State(app): State<AppState>,
     Path(id): Path<String>,
     request: Request,
@@ -167,7 +167,7 @@ fn job_metrics(view: &JobView, now_ms: u64) -> [(&'static str, i64); 2] {
 }
 
 /// Handles `GET /jobs/:jobid/accumulators`. A process job has none.
-pub async fn accumulators(
+pub(crate) async fn accumulators(
     State(app): State<AppState>,
     Path(id): Path<String>,
     request: Request,
@@ -182,7 +182,7 @@ pub async fn accumulators(
 
 /// Returns 404 for `GET /jobs/:jobid/vertices/:vertexid` and the routes below it, because a process job has no
 /// vertices.
-pub async fn no_vertex(
+pub(crate) async fn no_vertex(
     State(app): State<AppState>,
     parameters: RawPathParams,
     request: Request,

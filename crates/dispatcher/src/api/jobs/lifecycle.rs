@@ -16,7 +16,7 @@ use crate::services::cancel::cancel_job;
 use crate::state::AppState;
 
 /// Handles `GET /jobs/:jobid`, which returns a job's details.
-pub async fn details(
+pub(crate) async fn details(
     State(app): State<AppState>,
     Path(id): Path<String>,
     request: Request,
@@ -26,7 +26,7 @@ pub async fn details(
 }
 
 /// Handles `GET /jobs/:jobid/status`. An unknown job gets 404, not Flink's 500; Flink's clients accept both.
-pub async fn status(
+pub(crate) async fn status(
     State(app): State<AppState>,
     Path(id): Path<String>,
     request: Request,
@@ -41,7 +41,7 @@ pub async fn status(
 }
 
 /// Handles `GET /jobs/:jobid/execution-result`, which `bin/flink` polls.
-pub async fn execution_result(
+pub(crate) async fn execution_result(
     State(app): State<AppState>,
     Path(id): Path<String>,
     request: Request,
@@ -82,7 +82,7 @@ pub async fn execution_result(
     responses((status = 202, description = "The job is being cancelled", body = Object),
         (status = 404, description = "The job does not exist", body = ErrorResponse),
         (status = 409, description = "The job has already finished or failed", body = ErrorResponse)))]
-pub async fn cancel(
+pub(crate) async fn cancel(
     State(app): State<AppState>,
     Path(id): Path<String>,
     request: Request,
@@ -97,7 +97,7 @@ pub async fn cancel(
 
 /// Handles `GET /jobs/:jobid/yarn-stop`. It works like [`cancel`], but defaults to the mode `stop`, which Flink has
 /// removed.
-pub async fn stop(
+pub(crate) async fn stop(
     State(app): State<AppState>,
     Path(id): Path<String>,
     request: Request,

@@ -50,12 +50,12 @@ struct FilteredRow<'a> {
 }
 
 /// Handles `GET /jobs`, which lists the id and state of each job.
-pub async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     serve(&app, request, Format { path: "/jobs", id: "id", row: |job, _| job.id_with_status() }).await
 }
 
 /// Handles `GET /jobs/overview`, which lists a summary of each job.
-pub async fn overview(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn overview(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     serve(&app, request, Format { path: "/jobs/overview", id: "jid", row: JobFacts::overview }).await
 }
 

@@ -25,7 +25,7 @@ fn job_not_found(id: &JobId) -> RestError {
 }
 
 /// Extracts the data for Flink's responses from a job's record.
-pub fn facts(view: &JobView) -> JobFacts {
+pub(crate) fn facts(view: &JobView) -> JobFacts {
     let job: &Job = &view.job;
     let state = view.state();
     let mut timestamps = vec![("INITIALIZING".to_owned(), job.admitted_at_ms)];

@@ -34,7 +34,7 @@ use crate::state::AppState;
         (status = 404, description = "The job or the attempt does not exist", body = ErrorResponse),
         (status = 501, description = "`since` is given, but the attempt's output has no time index", body = ErrorResponse),
         (status = 503, description = "The node that has the output is down, and no tail is stored", body = ErrorResponse)))]
-pub async fn output(
+pub(crate) async fn output(
     State(app): State<AppState>,
     Path((id, attempt, stream)): Path<(String, String, String)>,
     request: Request,

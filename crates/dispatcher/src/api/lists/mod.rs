@@ -63,7 +63,7 @@ pub(crate) struct Lists {
 }
 
 impl Lists {
-    pub fn new(app: &AppState) -> Arc<Self> {
+    pub(crate) fn new(app: &AppState) -> Arc<Self> {
         Arc::new(Self { app: app.clone(), batches: Batches::default() })
     }
 }

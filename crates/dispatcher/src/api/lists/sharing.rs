@@ -65,7 +65,7 @@ struct Shared {
 
 impl Batches {
     /// Returns the batch of a request. It has not started.
-    pub fn join(&self, request: &Request) -> Arc<Batch> {
+    pub(crate) fn join(&self, request: &Request) -> Arc<Batch> {
         let key = Key {
             uri: request.uri().clone(),
             prefix: PublicUrl::of(request).prefix().to_owned(),
@@ -92,19 +92,19 @@ impl Batches {
 }
 
 impl Batch {
-    pub async fn wait_for_turn(&self) {
+    pub(crate) async fn wait_for_turn(&self) {
         if let Some(previous) = &self.previous_finished {
             let _ = timeout(MAX_TURN_WAIT, previous.cancelled()).await;
         }
     }
 
     /// Completes when a member has started the batch.
-    pub async fn started(&self) {
+    pub(crate) async fn started(&self) {
         self.started.cancelled().await;
     }
 
     /// Closes the batch to new members. Returns true for the one member that must call [`Self::run`].
-    pub fn start(&self) -> bool {
+    pub(crate) fn start(&self) -> bool {
         let _batches = self.batches.0.lock();
         let is_first = !self.started.is_cancelled();
         self.started.cancel();
@@ -112,7 +112,7 @@ impl Batch {
     }
 
     /// Serves this member's request, and keeps the response for the others.
-    pub async fn run(self: Arc<Self>, request: Request, next: Next, permit: Permit) -> Response {
+    pub(crate) async fn run(self: Arc<Self>, request: Request, next: Next, permit: Permit) -> Response {
         let finishing = self.finished.clone().drop_guard();
         if Arc::strong_count(&self) == 1 {
             return relay(next.run(request).await, permit);
@@ -133,7 +133,7 @@ impl Batch {
     }
 
     /// Waits for the response of the member that runs. Returns `None` if that cannot be shared.
-    pub async fn response(self: Arc<Self>) -> Option<Response> {
+    pub(crate) async fn response(self: Arc<Self>) -> Option<Response> {
         self.finished.cancelled().await;
         self.shared.get().map(Shared::response)
     }

@@ -7,7 +7,7 @@ use utoipa::{IntoParams, ToSchema};
 #[derive(Debug, IntoParams)]
 #[into_params(parameter_in = Path)]
 #[expect(dead_code, reason = "handlers extract the path as a tuple")]
-pub struct UnitPath {
+pub(crate) struct UnitPath {
     /// The package name: a letter or digit, then up to 127 letters, digits, dots, dashes or underscores.
     #[param(example = "mylib")]
     pub name: String,
@@ -26,7 +26,7 @@ pub(crate) struct Binary(Vec<u8>);
 /// The files of a package as a multipart form. Each part's file name is its path in the package.
 #[derive(Debug, ToSchema)]
 #[expect(dead_code, reason = "the form is parsed as a stream")]
-pub struct FilesForm {
+pub(crate) struct FilesForm {
     /// One part for each file, with any field name.
     #[schema(value_type = Vec<Binary>, inline)]
     pub file: Vec<Vec<u8>>,

@@ -17,7 +17,7 @@ const DESCRIPTION: &str = "The API for packages, runs, deployments, schedules, n
 const LICENSE: &str = env!("CARGO_PKG_LICENSE");
 
 /// Adds the metadata, the patterns, the default response and the security scheme to the document that the router collected.
-pub fn finish(mut api: OpenApi) -> OpenApi {
+pub(crate) fn finish(mut api: OpenApi) -> OpenApi {
     api.info = InfoBuilder::new()
         .title("Metastore dispatcher")
         .version(env!("CARGO_PKG_VERSION"))

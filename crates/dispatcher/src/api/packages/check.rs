@@ -55,7 +55,7 @@ struct NodeReport {
     responses((status = 200, description = "The findings for each copy", body = Checked),
         (status = 404, description = "The package does not exist", body = ErrorResponse),
         (status = 409, description = "UNIT_NOT_READY or CHANGED_DURING_CHECK", body = ErrorResponse)))]
-pub async fn check(
+pub(crate) async fn check(
     State(app): State<AppState>,
     Path((name, version)): Path<(String, String)>,
     request: Request,

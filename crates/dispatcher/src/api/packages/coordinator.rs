@@ -21,7 +21,7 @@ use crate::state::AppState;
 
 /// Returns the address of a node that responds to a probe. The probe is needed because a streamed body cannot be
 /// retried.
-pub async fn reachable_server(app: &AppState) -> Result<String, ApiError> {
+pub(crate) async fn reachable_server(app: &AppState) -> Result<String, ApiError> {
     let mut last = error::no_server_node();
     for address in candidates(app, None).await? {
         match probe(app, &address).await {
@@ -51,7 +51,7 @@ async fn probe(app: &AppState, address: &str) -> Result<(), RestError> {
 
 /// Relays the coordinator's response to a create. Adds a `Warning` if the package is READY on fewer than two live
 /// nodes.
-pub fn created(unit: &UnitId, reply: &NodeResponse) -> Response {
+pub(crate) fn created(unit: &UnitId, reply: &NodeResponse) -> Response {
     let response = respond::json(reply.status, &reply.body);
     match PackageStatus::deserialize(&reply.body) {
         Ok(status) if reply.status == StatusCode::OK => {
@@ -62,7 +62,7 @@ pub fn created(unit: &UnitId, reply: &NodeResponse) -> Response {
 }
 
 /// Starts a create from a JSON file list, for `PUT /icp/:name/:version`.
-pub async fn begin(
+pub(crate) async fn begin(
     app: &AppState,
     unit: &UnitId,
     passed: &str,
@@ -101,12 +101,12 @@ fn node_with_upload(view: &View, unit: &UnitId) -> Result<Option<String>, Reject
 }
 
 /// Returns the 502 for a change that a node did not respond to, whose outcome is unknown.
-pub fn unknown(error: &NodeError, unit: &UnitId) -> RestError {
+pub(crate) fn unknown(error: &NodeError, unit: &UnitId) -> RestError {
     let text = format!("{error}; outcome unknown: check GET /icp/{}/{}", unit.name, unit.version);
     error::with_code(RestError::new(StatusCode::BAD_GATEWAY, text), ErrorCode::CoordinatorLost.code())
 }
 
 /// Returns the package's path in the node API.
-pub fn path_of(unit: &UnitId) -> String {
+pub(crate) fn path_of(unit: &UnitId) -> String {
     format!("/packages/{}/{}", encode_segment(&unit.name), encode_segment(&unit.version))
 }

@@ -26,7 +26,7 @@ use crate::state::AppState;
     params(UnitPath, Stale),
     responses((status = 200, description = "The package's references", body = Refs),
         (status = 404, description = "The package does not exist", body = ErrorResponse)))]
-pub async fn refs(
+pub(crate) async fn refs(
     State(app): State<AppState>,
     Path((name, version)): Path<(String, String)>,
     request: Request,
@@ -49,7 +49,7 @@ pub async fn refs(
         (status = 409, description = "UNIT_NOT_READY or OCCUPIED", body = ErrorResponse),
         (status = 502, description = "NO_SOURCE: no live node could provide the files", body = ErrorResponse),
         (status = 504, description = "TIMEOUT: the node continues the transfer in the background", body = ErrorResponse)))]
-pub async fn pull(
+pub(crate) async fn pull(
     State(app): State<AppState>,
     Path((name, version)): Path<(String, String)>,
     request: Request,
@@ -95,7 +95,7 @@ fn server_address(view: &View, name: &str) -> Result<String, ApiError> {
     params(("node" = String, Path, description = "The node's name"), Stale),
     responses((status = 200, description = "The node's packages", body = NodePackages),
         (status = 404, description = "The node does not exist", body = ErrorResponse)))]
-pub async fn on_node(
+pub(crate) async fn on_node(
     State(app): State<AppState>,
     Path(node): Path<String>,
     request: Request,

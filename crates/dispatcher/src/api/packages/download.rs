@@ -27,7 +27,7 @@ use crate::state::AppState;
         (status = 409, description = "UNIT_NOT_READY", body = ErrorResponse),
         (status = 416, description = "RANGE: the offset is beyond the end of the file", body = ErrorResponse),
         (status = 502, description = "No live node could provide the file", body = ErrorResponse)))]
-pub async fn file(
+pub(crate) async fn file(
     State(app): State<AppState>,
     Path((name, version, digest)): Path<(String, String, String)>,
     request: Request,

@@ -50,7 +50,7 @@ const CREATE_PARAMETERS: &[&str] = &["nodes", "timeout_ms", "request", "private"
         (status = 409, description = "EXISTS (with different content), IN_PROGRESS, REMOVING or NAME_CASE. UNIT_NOT_READY: the package exists but has no intact copy; send the files as a form", body = ErrorResponse),
         (status = 503, description = "No node is available, or the outcome is unknown", body = ErrorResponse),
         (status = 507, description = "ENOSPC: a node's disk is full, and the create was rolled back on every node", body = ErrorResponse)))]
-pub async fn create(
+pub(crate) async fn create(
     State(app): State<AppState>,
     Path((name, version)): Path<(String, String)>,
     request: Request,
@@ -120,7 +120,7 @@ async fn forward(
 /// Lists all packages.
 #[utoipa::path(get, path = "/icp", tag = "packages", operation_id = "icp_list", params(Stale),
     responses((status = 200, description = "The status of every package", body = Packages)))]
-pub async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let app = app.visible_to(request.extensions());
     let freshness = Stale::of(&request)?.freshness();
     let view = app.view(Scope::packages(), freshness).await?;
@@ -131,7 +131,7 @@ pub async fn list(State(app): State<AppState>, request: Request) -> Result<Respo
 #[utoipa::path(get, path = "/icp/{name}", tag = "packages", operation_id = "icp_versions",
     params(("name" = String, Path, description = "The package name"), Stale),
     responses((status = 200, description = "The status of every version", body = Packages)))]
-pub async fn versions(
+pub(crate) async fn versions(
     State(app): State<AppState>,
     Path(name): Path<String>,
     request: Request,
@@ -148,7 +148,7 @@ pub async fn versions(
     params(UnitPath, Stale),
     responses((status = 200, description = "The package's status, with the state of its copy on each node", body = Package),
         (status = 404, description = "The package does not exist", body = ErrorResponse)))]
-pub async fn status(
+pub(crate) async fn status(
     State(app): State<AppState>,
     Path((name, version)): Path<(String, String)>,
     request: Request,
@@ -190,7 +190,7 @@ fn describe_all(view: &View, packages: Vec<PackageStatus>) -> Result<Packages, R
     responses((status = 200, description = "The removal has started, or its preview with `dry-run`", body = Removed),
         (status = 404, description = "The package does not exist", body = ErrorResponse),
         (status = 409, description = "IN_PROGRESS, or `op` does not match. WRONG_STATE: a schedule or a deployment holds the package, or `abort` came too late", body = ErrorResponse)))]
-pub async fn remove(
+pub(crate) async fn remove(
     State(app): State<AppState>,
     Path((name, version)): Path<(String, String)>,
     request: Request,

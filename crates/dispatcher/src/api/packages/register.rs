@@ -45,7 +45,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
     responses((status = 200, description = "The package is READY", body = Registered),
         (status = 404, description = "CONTENT_MISSING: no node has any file", body = ErrorResponse),
         (status = 409, description = "NOT_EQUAL or UNUSABLE, with `rows`; EXISTS, IN_PROGRESS or REMOVING", body = ErrorResponse)))]
-pub async fn register(
+pub(crate) async fn register(
     State(app): State<AppState>,
     Path((name, version)): Path<(String, String)>,
     request: Request,

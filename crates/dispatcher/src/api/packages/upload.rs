@@ -25,7 +25,7 @@ use crate::state::capacity::Caller;
         (status = 404, description = "The operation is unknown or has ended; repeat the create with its request id to get the outcome", body = ErrorResponse),
         (status = 409, description = "The package is no longer being created", body = ErrorResponse),
         (status = 503, description = "The coordinator was lost; repeat the create with its request id to continue on another node", body = ErrorResponse)))]
-pub async fn missing(
+pub(crate) async fn missing(
     State(app): State<AppState>,
     Path((name, version)): Path<(String, String)>,
     request: Request,
@@ -50,7 +50,7 @@ pub async fn missing(
         (status = 404, description = "The operation is unknown, or the hash is not in its file list", body = ErrorResponse),
         (status = 409, description = "OFFSET: resume at the offset in the message. OVER: the create has ended, or another upload of the file replaced this one", body = ErrorResponse),
         (status = 422, description = "HASH: the content does not match the hash and was discarded", body = ErrorResponse)))]
-pub async fn put_file(
+pub(crate) async fn put_file(
     State(app): State<AppState>,
     Path((name, version, digest)): Path<(String, String, String)>,
     request: Request,

@@ -13,14 +13,14 @@ use crate::public_url::PublicUrl;
 use crate::state::AppState;
 
 /// Returns the route that serves the OpenAPI document.
-pub fn openapi_route() -> OpenApiRouter<AppState> {
+pub(crate) fn openapi_route() -> OpenApiRouter<AppState> {
     OpenApiRouter::new().routes(routes!(get_openapi))
 }
 
 /// Returns this OpenAPI document.
 #[utoipa::path(get, path = "/openapi.json", tag = "about", operation_id = "openapi",
     responses((status = 200, description = "An OpenAPI 3.1 document", body = Object)))]
-pub async fn get_openapi(request: Request) -> Result<Json<OpenApi>, RestError> {
+pub(crate) async fn get_openapi(request: Request) -> Result<Json<OpenApi>, RestError> {
     parameters_of(&request, &[])?;
     let (mut api, public) = (openapi(), PublicUrl::of(&request));
     if !public.prefix().is_empty() {

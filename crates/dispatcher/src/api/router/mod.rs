@@ -140,7 +140,7 @@ fn own_routes() -> OpenApiRouter<AppState> {
 }
 
 /// Returns the OpenAPI document of Metastore's own routes, and of those of Flink's that complete them.
-pub fn openapi() -> OpenApi {
+pub(crate) fn openapi() -> OpenApi {
     let described = own_routes().merge(flink_routes::described_routes());
     crate::access::document::with_roles(openapi::finish(described.into_openapi()))
 }

@@ -89,7 +89,7 @@ struct Pools {
 }
 
 /// True if the request may wait for a change, and so take long without using the CPU.
-pub(crate) fn is_long_poll(request: &Request) -> bool {
+fn is_long_poll(request: &Request) -> bool {
     canonical(request.uri().path()).starts_with("/run-async/") && has_parameter(request, &["wait"])
 }
 

@@ -38,7 +38,7 @@ use crate::state::AppState;
     responses((status = 200, description = "The run is deleted, and any cancellation is complete", body = Object),
         (status = 202, description = "The run is deleted, and its job is still being cancelled", body = Cancelling),
         (status = 404, description = "The run does not exist", body = ErrorResponse)))]
-pub async fn delete(
+pub(crate) async fn delete(
     State(app): State<AppState>,
     Path(trigger): Path<String>,
     request: Request,

@@ -24,7 +24,7 @@ use crate::state::AppState;
     responses((status = 200, description = "The runs", body = [RunRow], headers(
             ("link" = String, description = "The URL of the next page, if there is one"))),
         (status = 410, description = "The revision has been compacted; restart from the first page", body = ErrorResponse)))]
-pub async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let app = app.visible_to(request.extensions());
     if !has_parameter(&request, &FILTER_PARAMETERS) {
         return plain_list::serve(app, request).await;

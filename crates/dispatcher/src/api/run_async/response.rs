@@ -5,6 +5,6 @@ use http::StatusCode;
 use records::TriggerId;
 
 /// Returns the 404 for a run that does not exist or was deleted.
-pub fn not_found(trigger: &TriggerId, reason: &str) -> RestError {
+pub(crate) fn not_found(trigger: &TriggerId, reason: &str) -> RestError {
     RestError::new(StatusCode::NOT_FOUND, format!("run \"{trigger}\": {reason}"))
 }

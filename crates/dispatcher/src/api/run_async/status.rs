@@ -37,7 +37,7 @@ use crate::state::{AppState, Freshness};
     responses((status = 200, description = "The run's status", body = RunStatus),
         (status = 404, description = "The run does not exist or was deleted", body = ErrorResponse),
         (status = 410, description = "The run completed and its details have expired. The body still has its result", body = RunGone)))]
-pub async fn status(
+pub(crate) async fn status(
     State(app): State<AppState>,
     Path(trigger): Path<String>,
     request: Request,

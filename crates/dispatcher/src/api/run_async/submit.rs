@@ -19,7 +19,7 @@ use crate::state::AppState;
 use crate::state::capacity::Caller;
 
 /// The header that marks the response to a retry of a run that was already admitted.
-pub const IDEMPOTENCY_REPLAYED: HeaderName = HeaderName::from_static(Triggered::REPLAYED);
+pub(crate) const IDEMPOTENCY_REPLAYED: HeaderName = HeaderName::from_static(Triggered::REPLAYED);
 
 /// Submits a run.
 ///
@@ -40,7 +40,7 @@ pub const IDEMPOTENCY_REPLAYED: HeaderName = HeaderName::from_static(Triggered::
         (status = 429, description = "Too many runs in progress (`run.queue.max`); retry after `Retry-After`", body = ErrorResponse),
         (status = 503, description = "No node is available, this dispatcher or the store is overloaded (OVERLOADED), or the store did not respond; retry with the same trigger id", body = ErrorResponse),
         (status = 507, description = "The store's quota is nearly used up, or no node has disk space for the JAR", body = ErrorResponse)))]
-pub async fn submit(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn submit(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     app.check_submit_enabled()?;
     let permit = app.submission_permit(Caller::of(&request)).await?;
     let request =

@@ -40,7 +40,7 @@ type Entry = Option<(Instant, Arc<Report>)>;
 pub(in crate::console) struct HealthCache(Arc<Mutex<Entry>>);
 
 impl HealthCache {
-    pub async fn report(&self, app: &AppState) -> Result<Arc<Report>, ApiError> {
+    pub(crate) async fn report(&self, app: &AppState) -> Result<Arc<Report>, ApiError> {
         let mut cached = self.0.lock().await;
         if let Some((_, report)) = cached.as_ref().filter(|(at, _)| at.elapsed() < MAX_AGE) {
             return Ok(report.clone());

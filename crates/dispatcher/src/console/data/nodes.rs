@@ -23,7 +23,7 @@ pub(in crate::console) struct LiveNode {
 }
 
 impl LiveNode {
-    pub fn state(&self) -> &'static str {
+    pub(crate) fn state(&self) -> &'static str {
         match (self.record.stopping, self.is_draining) {
             (true, _) => "stopping",
             _ if self.is_cordoned => "cordoned",

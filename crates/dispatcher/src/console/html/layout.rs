@@ -34,19 +34,19 @@ pub(in crate::console) struct Page {
 }
 
 impl Page {
-    pub fn new(section: Section, title: impl Into<String>, content: Markup) -> Self {
+    pub(crate) fn new(section: Section, title: impl Into<String>, content: Markup) -> Self {
         Self { section, title: title.into(), content, refresh_ms: Some(2000) }
     }
 
-    pub fn refreshed_every(self, ms: u32) -> Self {
+    pub(crate) fn refreshed_every(self, ms: u32) -> Self {
         Self { refresh_ms: Some(ms), ..self }
     }
 
-    pub fn without_refresh(self) -> Self {
+    pub(crate) fn without_refresh(self) -> Self {
         Self { refresh_ms: None, ..self }
     }
 
-    pub fn render(self, context: &Context) -> Response {
+    pub(crate) fn render(self, context: &Context) -> Response {
         let asset = |file| context.url(&assets::route(file));
         let document = html! {
             (DOCTYPE)

@@ -16,7 +16,7 @@ pub(in crate::console) struct Paging<'a, T> {
 
 impl<'a, T> Paging<'a, T> {
     /// Selects the page whose number is in `parameter`, or the last one if the list has become shorter.
-    pub fn of(context: &Context, parameter: &str, all: &'a [T]) -> Self {
+    pub(crate) fn of(context: &Context, parameter: &str, all: &'a [T]) -> Self {
         let last = all.len().div_ceil(PAGE_ROWS).max(1);
         let page =
             context.params.text(parameter).and_then(|text| text.parse().ok()).unwrap_or(1).clamp(1, last);

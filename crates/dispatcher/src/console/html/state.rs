@@ -16,7 +16,7 @@ pub(in crate::console) enum Tone {
 impl Tone {
     /// Classifies the state of a job, an attempt, a deployment, a schedule, a package, a copy, a node, a replica or
     /// the cluster.
-    pub fn of(state: &str) -> Self {
+    pub(crate) fn of(state: &str) -> Self {
         match state.to_ascii_lowercase().as_str() {
             "finished" | "ready" | "present" | "healthy" | "scheduled" | "leader" | "follower" => Self::Good,
             "running" | "active" | "creating" | "fetching" => Self::Active,
@@ -30,7 +30,7 @@ impl Tone {
         }
     }
 
-    pub fn class(self) -> &'static str {
+    pub(crate) fn class(self) -> &'static str {
         match self {
             Self::Bad => "bad",
             Self::Warning => "warning",

@@ -33,7 +33,7 @@ use crate::reconcilers::runner::skip_record;
 use crate::state::AppState;
 
 /// Cleans up package records after their grace period, and completes removals.
-pub struct PackageReconciler {
+pub(crate) struct PackageReconciler {
     app: AppState,
     units: Parsed<UnitKey>,
     copies: Parsed<CopyKey>,
@@ -90,7 +90,7 @@ impl Cleanup {
 
 impl PackageReconciler {
     /// Creates a reconciler that has not seen any record.
-    pub fn new(app: AppState) -> Self {
+    pub(crate) fn new(app: AppState) -> Self {
         Self {
             app,
             units: Parsed::default(),

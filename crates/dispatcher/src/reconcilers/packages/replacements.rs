@@ -28,16 +28,16 @@ pub(super) struct Replacements {
 }
 
 impl Replacements {
-    pub fn note_nodes(&mut self) {
+    pub(crate) fn note_nodes(&mut self) {
         self.sites = None;
         self.all_due_at.get_or_insert_with(|| Instant::now() + RECONCILE_EVERY);
     }
 
-    pub fn note_package(&mut self, unit: &UnitId) {
+    pub(crate) fn note_package(&mut self, unit: &UnitId) {
         self.changed.insert(unit.clone());
     }
 
-    pub fn note_copy(&mut self, key: &CopyKey, units: &Parsed<UnitKey>, copies: &Parsed<CopyKey>) {
+    pub(crate) fn note_copy(&mut self, key: &CopyKey, units: &Parsed<UnitKey>, copies: &Parsed<CopyKey>) {
         self.note_package(&key.unit);
         if copies.get(key).is_some_and(|copy| copy.state == CopyState::Present) {
             self.offered.extend(units.get(&UnitKey::new(&key.unit)).and_then(|found| found.manifest.clone()));
@@ -45,7 +45,7 @@ impl Replacements {
     }
 
     /// Returns the arguments for [`records::packages::assign_copies`]. A package stays due until [`Self::settle`].
-    pub fn due(
+    pub(crate) fn due(
         &mut self,
         view: &View,
         units: &Parsed<UnitKey>,
@@ -76,7 +76,7 @@ impl Replacements {
         Ok(self.due.clone())
     }
 
-    pub fn settle(&mut self, unit: &UnitId) {
+    pub(crate) fn settle(&mut self, unit: &UnitId) {
         self.due.remove(unit);
     }
 }

@@ -11,7 +11,7 @@ use http::header;
 
 /// Streams the output at `path` on a node, from `offset` to its current end. A line marks each part that the node has
 /// dropped.
-pub async fn whole(
+pub(crate) async fn whole(
     nodes: &NodeClient,
     address: &str,
     path: &str,

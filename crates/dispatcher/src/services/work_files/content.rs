@@ -47,17 +47,17 @@ pub(super) struct Content {
 }
 
 impl Content {
-    pub fn new(body: Body, size: u64, mask: Mask, on_secret: OnSecret) -> Self {
+    pub(crate) fn new(body: Body, size: u64, mask: Mask, on_secret: OnSecret) -> Self {
         Self { chunks: body.into_data_stream(), size, mask, on_secret, pending: Vec::new(), has_ended: false }
     }
 
     /// Returns the size of the response, unless a replacement may change it.
-    pub fn exact_size(&self) -> Option<u64> {
+    pub(crate) fn exact_size(&self) -> Option<u64> {
         (self.on_secret == OnSecret::Fail || self.mask.is_empty()).then_some(self.size)
     }
 
     /// Returns a body that ends with an error if the transfer is cut.
-    pub async fn into_body(mut self) -> Result<Body, Cut> {
+    pub(crate) async fn into_body(mut self) -> Result<Body, Cut> {
         let mut head = Vec::new();
         while !self.mask.is_empty()
             && head.len() <= LOOKAHEAD_BYTES
@@ -73,7 +73,7 @@ impl Content {
     }
 
     /// Searches the whole file, and discards it.
-    pub async fn check(mut self) -> Result<(), Cut> {
+    pub(crate) async fn check(mut self) -> Result<(), Cut> {
         while !self.mask.is_empty() && self.next().await?.is_some() {}
         Ok(())
     }

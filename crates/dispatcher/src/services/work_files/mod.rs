@@ -44,7 +44,7 @@ pub(crate) struct WorkDir<'a> {
 
 impl<'a> WorkDir<'a> {
     /// `attempt` is a number or `latest`.
-    pub async fn locate(
+    pub(crate) async fn locate(
         app: &'a AppState,
         actor: &Actor,
         id: &JobId,
@@ -82,7 +82,12 @@ impl<'a> WorkDir<'a> {
     }
 
     /// Returns one page of a directory, or the entry of any other path.
-    pub async fn list(&self, path: &WorkPath, cursor: i64, limit: usize) -> Result<WorkFiles, ApiError> {
+    pub(crate) async fn list(
+        &self,
+        path: &WorkPath,
+        cursor: i64,
+        limit: usize,
+    ) -> Result<WorkFiles, ApiError> {
         let response = self.request(path, &format!("cursor={cursor}&limit={limit}")).await?;
         let mut files: WorkFiles = self.parse(response).await?;
         let secret_files = self.job.options().secret_files;
@@ -111,7 +116,7 @@ impl<'a> WorkDir<'a> {
     }
 
     /// Returns a file's content, and its size if that is known.
-    pub async fn download(
+    pub(crate) async fn download(
         &self,
         path: &WorkPath,
         on_secret: OnSecret,
@@ -122,7 +127,7 @@ impl<'a> WorkDir<'a> {
     }
 
     /// Fails if a file contains the value of a secret.
-    pub async fn check(&self, path: &WorkPath) -> Result<(), ApiError> {
+    pub(crate) async fn check(&self, path: &WorkPath) -> Result<(), ApiError> {
         self.open(path, OnSecret::Fail).await?.check().await.map_err(|cut| explain(cut, path))
     }
 

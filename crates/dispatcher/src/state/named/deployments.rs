@@ -104,12 +104,12 @@ impl DeploymentSeries {
     }
 
     /// True if any deployment has a job on Flink.
-    pub fn expects_samples(&self) -> bool {
+    pub(crate) fn expects_samples(&self) -> bool {
         !self.names.is_empty()
     }
 
     /// Adds a sample, unless its job is no deployment's. Its time must be that of this process's clock.
-    pub fn add(&mut self, job: &JobId, sample: Sample) {
+    pub(crate) fn add(&mut self, job: &JobId, sample: Sample) {
         let Some(Entry { label, measured, .. }) =
             self.names.get(job).and_then(|name| self.entries.get_mut(name))
         else {
@@ -138,18 +138,18 @@ impl DeploymentSeries {
     }
 
     /// Returns the recent sample of a deployment's current job.
-    pub fn sample(&self, name: &str, now_ms: u64) -> Option<&Sample> {
+    pub(crate) fn sample(&self, name: &str, now_ms: u64) -> Option<&Sample> {
         self.entries.get(name)?.measured.recent(now_ms).map(|(sample, ..)| sample)
     }
 
     /// Returns the totals of a deployment's last hour, oldest first.
-    pub fn history(&self, name: &str, now_ms: u64) -> Vec<Totals> {
+    pub(crate) fn history(&self, name: &str, now_ms: u64) -> Vec<Totals> {
         let history = self.entries.get(name).into_iter().flat_map(|entry| &entry.measured.history);
         history.filter(|totals| totals.at + HISTORY_MS >= now_ms).cloned().collect()
     }
 
     /// Counts the deployments in a state.
-    pub fn count(&self, status: Status) -> usize {
+    pub(crate) fn count(&self, status: Status) -> usize {
         self.entries.values().filter(|entry| entry.status == Some(status)).count()
     }
 

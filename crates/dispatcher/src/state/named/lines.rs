@@ -13,7 +13,7 @@ pub(super) struct Lines<const N: usize>([String; N]);
 
 impl<const N: usize> Lines<N> {
     /// Formats at most one value of each family.
-    pub fn of(families: &[Family; N], label: &str, values: [Option<f64>; N]) -> Self {
+    pub(crate) fn of(families: &[Family; N], label: &str, values: [Option<f64>; N]) -> Self {
         let mut lines = Self([const { String::new() }; N]);
         for (at, value) in values.into_iter().enumerate() {
             value.into_iter().for_each(|value| lines.add(families, at, label, value));
@@ -21,7 +21,7 @@ impl<const N: usize> Lines<N> {
         lines
     }
 
-    pub fn add(&mut self, families: &[Family; N], at: usize, labels: impl Display, value: f64) {
+    pub(crate) fn add(&mut self, families: &[Family; N], at: usize, labels: impl Display, value: f64) {
         let _ = writeln!(self.0[at], "{}{{{labels}}} {value}", families[at].0);
     }
 }
@@ -49,7 +49,7 @@ pub(super) struct Exposition<'a> {
 }
 
 impl Exposition<'_> {
-    pub fn families<const N: usize>(&mut self, families: &[Family; N], all: &[&Lines<N>]) {
+    pub(crate) fn families<const N: usize>(&mut self, families: &[Family; N], all: &[&Lines<N>]) {
         for (at, family) in families.iter().enumerate() {
             self.header(family);
             all.iter().for_each(|lines| self.out.extend_from_slice(lines.0[at].as_bytes()));
@@ -57,7 +57,12 @@ impl Exposition<'_> {
     }
 
     /// Writes a family of ages, in whole seconds, from each label and its time.
-    pub fn ages<'a>(&mut self, family: &Family, all: impl Iterator<Item = (&'a str, u64)>, now_ms: u64) {
+    pub(crate) fn ages<'a>(
+        &mut self,
+        family: &Family,
+        all: impl Iterator<Item = (&'a str, u64)>,
+        now_ms: u64,
+    ) {
         self.header(family);
         for (label, at_ms) in all {
             let _ = writeln!(self.out, "{}{{{label}}} {}", family.0, now_ms.saturating_sub(at_ms) / 1000);

@@ -29,7 +29,7 @@ pub(crate) struct Series {
 
 impl NamedSeries {
     /// Returns the series of this view or a later one. The view must have the deployments and the schedules.
-    pub fn at(&self, view: &View) -> MutexGuard<'_, Series> {
+    pub(crate) fn at(&self, view: &View) -> MutexGuard<'_, Series> {
         let mut series = self.0.lock();
         if view.revision() > series.revision {
             series.revision = view.revision();
@@ -40,7 +40,7 @@ impl NamedSeries {
     }
 
     /// Appends the metrics of the last view, in the OpenMetrics format or in Prometheus's text format.
-    pub fn write(&self, is_open_metrics: bool, audience: Audience, now_ms: u64, out: &mut Vec<u8>) {
+    pub(crate) fn write(&self, is_open_metrics: bool, audience: Audience, now_ms: u64, out: &mut Vec<u8>) {
         let (series, mut out) = (self.0.lock(), Exposition { out, is_open_metrics, audience });
         series.deployments.write(&mut out, now_ms);
         series.schedules.write(&mut out, now_ms);

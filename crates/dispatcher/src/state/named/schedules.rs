@@ -40,7 +40,7 @@ pub(super) struct ScheduleSeries {
 }
 
 impl ScheduleSeries {
-    pub fn update(&mut self, view: &View) {
+    pub(crate) fn update(&mut self, view: &View) {
         for (ScheduleKey { name }, record) in self.changes.since(view) {
             let Some(record) = record.transpose() else {
                 self.entries.remove(&name);
@@ -61,7 +61,7 @@ impl ScheduleSeries {
         }
     }
 
-    pub fn write(&self, out: &mut Exposition<'_>, now_ms: u64) {
+    pub(crate) fn write(&self, out: &mut Exposition<'_>, now_ms: u64) {
         let shown = Vec::from_iter(
             self.entries.values().filter(|entry| !out.audience.hides_team(entry.team.as_deref())),
         );

@@ -79,21 +79,21 @@ impl StoreContact {
     }
 
     /// Returns for how long the store has not been read, if that counts as an outage.
-    pub fn outage_ms(&self) -> Option<u64> {
+    pub(crate) fn outage_ms(&self) -> Option<u64> {
         let age = self.known().read_at.elapsed();
         (age >= OUTAGE_AFTER).then_some(age.as_millis() as u64)
     }
 
     /// Returns true during an outage that a recent probe has confirmed. On a replica, [`Self::outage_ms`] also grows while no
     /// request waits, because nothing probes then.
-    pub fn is_outage_confirmed(&self) -> bool {
+    pub(crate) fn is_outage_confirmed(&self) -> bool {
         // One period longer than the time between two failed probes.
         let is_recent = |failed_at: Instant| failed_at.elapsed() <= PROBE_TIMEOUT + 2 * PROBE_EVERY;
         self.outage_ms().is_some() && self.known().failed_at.is_some_and(is_recent)
     }
 
     /// Waits for an outage, and returns [`Self::outage_ms`].
-    pub async fn until_outage(&self) -> u64 {
+    pub(crate) async fn until_outage(&self) -> u64 {
         loop {
             if let Some(age_ms) = self.outage_ms() {
                 return age_ms;
@@ -103,7 +103,7 @@ impl StoreContact {
     }
 
     /// Remembers a node until the store is read again.
-    pub fn note_node(&self, name: String, address: String) {
+    pub(crate) fn note_node(&self, name: String, address: String) {
         let mut nodes = self.nodes.lock();
         if nodes.len() < MAX_NODES {
             nodes.insert(name, address);
@@ -111,18 +111,18 @@ impl StoreContact {
     }
 
     /// Returns the addresses of those nodes, by their names.
-    pub fn nodes_in_outage(&self) -> BTreeMap<String, String> {
+    pub(crate) fn nodes_in_outage(&self) -> BTreeMap<String, String> {
         self.nodes.lock().clone()
     }
 
     /// Probes the store. `replicas` is the client for stale reads.
-    pub async fn watch(&self, kv: &dyn Kv, replicas: &dyn Kv, views: watch::Receiver<View>) -> ! {
+    pub(crate) async fn watch(&self, kv: &dyn Kv, replicas: &dyn Kv, views: watch::Receiver<View>) -> ! {
         tokio::join!(self.probe_quorum(kv, views), self.probe_replicas(replicas)).0
     }
 
     /// Probes the store while a request waits for a permit. A replica needs this, because its status routes use
     /// the store only during a request, and so do not run [`Self::watch`].
-    pub async fn probe_while_waiting(self: &Arc<Self>, kv: &Arc<dyn Kv>) -> ! {
+    pub(crate) async fn probe_while_waiting(self: &Arc<Self>, kv: &Arc<dyn Kv>) -> ! {
         loop {
             if self.known().read_at.elapsed() >= OUTAGE_AFTER / 2
                 && let Ok(lock) = self.waiter_probe.clone().try_lock_owned()

@@ -10,7 +10,7 @@ const MAX32: u64 = 0xFFFF_FFFF;
 
 /// One file in a ZIP archive, and how its headers are written.
 #[derive(Default)]
-pub struct Entry {
+pub(crate) struct Entry {
     name: String,
     content: Vec<u8>,
     deflated: bool,
@@ -22,7 +22,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    pub fn stored(name: &str, content: &[u8]) -> Self {
+    pub(crate) fn stored(name: &str, content: &[u8]) -> Self {
         Self { name: name.to_owned(), content: content.to_vec(), ..Self::default() }
     }
 
@@ -63,7 +63,7 @@ impl Entry {
 
 /// The parts of a ZIP archive around its entries.
 #[derive(Default)]
-pub struct Layout {
+pub(crate) struct Layout {
     prefix: Vec<u8>,
     /// Offsets include the prefix, as after `zip -A`.
     adjusted: bool,
@@ -75,7 +75,7 @@ pub struct Layout {
 }
 
 impl Layout {
-    pub fn write(&self, entries: &[Entry]) -> Vec<u8> {
+    pub(crate) fn write(&self, entries: &[Entry]) -> Vec<u8> {
         let base = if self.adjusted { 0 } else { self.prefix.len() as u64 };
         let (mut file, mut directory) = (self.prefix.clone(), Vec::new());
         for entry in entries {
@@ -105,7 +105,7 @@ fn put(to: &mut Vec<u8>, signature: &[u8], fields: &[(u64, usize)]) {
 }
 
 /// Generates one archive. A quarter of the archives have one corrupted byte.
-pub fn archive(seed: u64) -> Vec<u8> {
+pub(crate) fn archive(seed: u64) -> Vec<u8> {
     const MANIFESTS: [&str; 3] = ["META-INF/MANIFEST.MF", "meta-inf/manifest.mf", "META-INF/Manifest.mf"];
     const OTHERS: [&str; 12] = [
         "a/B.class",

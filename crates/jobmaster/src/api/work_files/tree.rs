@@ -52,13 +52,13 @@ pub(super) struct Tree {
 
 impl Tree {
     /// A job without a sandbox can replace `root` itself with a link.
-    pub fn open(root: &Path) -> Result<Self, TreeError> {
+    pub(crate) fn open(root: &Path) -> Result<Self, TreeError> {
         let root = open(root, FLAGS | OFlags::DIRECTORY, Mode::empty())?;
         Ok(Self { uid: fstat(&root)?.st_uid, root })
     }
 
     /// Returns a regular file, and its current size.
-    pub fn file(&self, path: &WorkPath) -> Result<(File, u64), TreeError> {
+    pub(crate) fn file(&self, path: &WorkPath) -> Result<(File, u64), TreeError> {
         let (parent, name) = path.split();
         let name = if name.is_empty() { "." } else { name };
         let (file, stat) = self.child(self.directory(&parent)?, name, WorkFileKind::File)?;
@@ -66,7 +66,7 @@ impl Tree {
     }
 
     /// Lists up to `limit` entries of a directory from the position `cursor`. Any other path lists itself.
-    pub fn list(&self, path: &WorkPath, cursor: i64, limit: usize) -> Result<Page, TreeError> {
+    pub(crate) fn list(&self, path: &WorkPath, cursor: i64, limit: usize) -> Result<Page, TreeError> {
         let (parent, name) = path.split();
         if !name.is_empty() {
             let entry = self.entry(self.directory(&parent)?, &parent, name.as_ref())?;

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use meta_client::{Kv, KvError, Stored, TypedKey};
 use meta_types::Revision;
 use meta_types::limits::MAX_TXN_OPS;
+use records::JobId;
 use records::keys::JobKey;
 use records::record::{Job, JobState};
-use records::JobId;
 
 use crate::reread::reread;
 
@@ -23,12 +23,12 @@ pub(crate) struct CancelledJobs {
 }
 
 impl CancelledJobs {
-    pub fn new(kv: Arc<dyn Kv>) -> Self {
+    pub(crate) fn new(kv: Arc<dyn Kv>) -> Self {
         Self { kv, known: Known::new() }
     }
 
     /// Returns those of `jobs` that are CANCELED, or none if the store cannot be read.
-    pub async fn among(&mut self, mut jobs: Vec<JobId>) -> Vec<JobId> {
+    pub(crate) async fn among(&mut self, mut jobs: Vec<JobId>) -> Vec<JobId> {
         if let Err(error) = refresh(&*self.kv, &mut self.known, &jobs).await {
             tracing::debug!(%error, "failed to read the records of the Flink cluster's jobs");
             return Vec::new();

@@ -28,11 +28,11 @@ const UNQUOTED_KEYS: [&str; 3] =
 const MAX_ARGUMENT_BYTES: usize = 64 * 1024;
 
 /// A configuration key and its value.
-pub type Setting = (String, String);
+pub(crate) type Setting = (String, String);
 
 /// Who can read the command line of Flink's client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CommandLine {
+pub(crate) enum CommandLine {
     /// Only the job, because it is moved to an argument file.
     Private,
     /// Every account of the host.
@@ -43,7 +43,11 @@ pub enum CommandLine {
 ///
 /// The client configures its file systems from the file alone, so that gets every setting that it can hold. A private command
 /// line has them too, because there they override the node's own.
-pub fn split(settings: Vec<Setting>, conf: &Path, command_line: CommandLine) -> (Vec<Setting>, Vec<Setting>) {
+pub(crate) fn split(
+    settings: Vec<Setting>,
+    conf: &Path,
+    command_line: CommandLine,
+) -> (Vec<Setting>, Vec<Setting>) {
     let has_file = [LEGACY_FILE, YAML_FILE].iter().any(|name| conf.join(name).exists());
     let (mut in_file, mut arguments) = (Vec::new(), Vec::new());
     for setting in settings {
@@ -63,12 +67,12 @@ pub fn split(settings: Vec<Setting>, conf: &Path, command_line: CommandLine) -> 
 }
 
 /// True if a copy of the configuration in `conf` can hold the setting.
-pub fn fits((key, value): &Setting, conf: &Path) -> bool {
+pub(crate) fn fits((key, value): &Setting, conf: &Path) -> bool {
     !(key.contains(['#', '\n']) || value.contains(['#', '\n'])) || !conf.join(LEGACY_FILE).exists()
 }
 
 /// Copies the configuration in `conf` to `private`, with these settings in it.
-pub fn copy_with(settings: &[Setting], conf: &Path, private: &Path) -> io::Result<()> {
+pub(crate) fn copy_with(settings: &[Setting], conf: &Path, private: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(private)?;
     for entry in fs::read_dir(conf)? {
         let from = entry?.path();
@@ -116,7 +120,7 @@ fn java_home_in(file: &Path) -> Option<String> {
 }
 
 /// Returns the `java` that the scripts run with the configuration in `conf`.
-pub fn java(conf: &Path) -> Option<PathBuf> {
+pub(crate) fn java(conf: &Path) -> Option<PathBuf> {
     let home = [LEGACY_FILE, YAML_FILE].iter().find_map(|name| java_home_in(&conf.join(name)));
     let configured = home.map(|home| Path::new(&home).join("bin/java")).filter(|java| java.exists());
     configured.or_else(|| find_program("java").ok())
@@ -127,7 +131,7 @@ fn append(path: &Path, text: &str) -> io::Result<()> {
 }
 
 /// Returns the settings in `conf` that have a single value, from the file that Flink reads.
-pub fn read(conf: &Path) -> Result<BTreeMap<String, String>, String> {
+pub(crate) fn read(conf: &Path) -> Result<BTreeMap<String, String>, String> {
     if let Ok(bytes) = fs::read(conf.join(LEGACY_FILE)) {
         let text = String::from_utf8_lossy(&bytes);
         let pairs = text.lines().filter_map(|line| line.split('#').next()?.split_once(": "));
@@ -178,7 +182,7 @@ fn to_yaml(value: &Value) -> String {
 }
 
 /// Writes a file that only its owner can read.
-pub fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
+pub(crate) fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?.write_all(content)
 }
 

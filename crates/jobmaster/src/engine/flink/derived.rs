@@ -10,7 +10,7 @@ use std::collections::HashMap;
 pub(crate) struct DerivedIds(HashMap<u64, Vec<(u64, String)>>);
 
 impl DerivedIds {
-    pub fn new<'a>(ids: impl Iterator<Item = &'a String>) -> Self {
+    pub(crate) fn new<'a>(ids: impl Iterator<Item = &'a String>) -> Self {
         let mut index = Self::default();
         for id in ids {
             if let Some((difference, low)) = split(id) {
@@ -22,7 +22,7 @@ impl DerivedIds {
     }
 
     /// The ids that are derived from `id`, in a stable order.
-    pub fn of(&self, id: &str) -> Vec<&str> {
+    pub(crate) fn of(&self, id: &str) -> Vec<&str> {
         let Some((difference, base)) = split(id) else { return Vec::new() };
         let is_derived = |low: u64| low != base && i32::try_from(low.wrapping_sub(base) as i64).is_ok();
         let candidates = self.0.get(&difference).into_iter().flatten();

@@ -28,7 +28,7 @@ pub(crate) struct Installations {
 
 impl Installations {
     /// Returns `None` if the node runs no applications.
-    pub fn of(config: &HostConfig) -> Result<Option<Self>, ConfigError> {
+    pub(crate) fn of(config: &HostConfig) -> Result<Option<Self>, ConfigError> {
         let state_dir = config.flink_state_dir.trim();
         if state_dir.is_empty() {
             return Ok(None);
@@ -54,7 +54,7 @@ impl Installations {
     }
 
     /// True if every installation has the current plugin, and lets two generations or two JobManagers share a node.
-    pub fn can_hold_jobs(&self) -> bool {
+    pub(crate) fn can_hold_jobs(&self) -> bool {
         self.homes.values().all(|home| {
             let settings = conf::read(&configuration(&home.join("bin/flink"))).unwrap_or_default();
             has_current_plugin(home) && fixed_port(&settings).is_none()
@@ -62,7 +62,7 @@ impl Installations {
     }
 
     /// True if every installation has the current plugin, and a JobManager that starts beside another.
-    pub fn can_check_jobs(&self) -> bool {
+    pub(crate) fn can_check_jobs(&self) -> bool {
         self.homes.values().all(|home| {
             let settings = conf::read(&configuration(&home.join("bin/flink"))).unwrap_or_default();
             has_current_plugin(home) && jvm_port(&settings).is_none()
@@ -70,12 +70,12 @@ impl Installations {
     }
 
     /// Returns the state directory if it is on a file system.
-    pub fn local_state_dir(&self) -> Option<&Path> {
+    pub(crate) fn local_state_dir(&self) -> Option<&Path> {
         self.state_dir.strip_prefix("file://").map(Path::new)
     }
 
     /// Reads the configuration of `engine.flink.home`.
-    pub fn settings(&self) -> Result<BTreeMap<String, String>, String> {
+    pub(crate) fn settings(&self) -> Result<BTreeMap<String, String>, String> {
         conf::read(&configuration(&self.homes[&self.default].join("bin/flink")))
     }
 }

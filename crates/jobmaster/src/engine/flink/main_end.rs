@@ -37,7 +37,7 @@ pub(crate) enum MainEnd {
 
 impl MainEnd {
     /// Classifies the end of `flink run`. Reads its output from the disk.
-    pub fn of_program(dir: &AttemptDir, exit: Option<&ExitRecord>) -> Self {
+    pub(crate) fn of_program(dir: &AttemptDir, exit: Option<&ExitRecord>) -> Self {
         let Some(exit) = exit.filter(|exit| !lost_its_container(Some(exit))) else {
             return Self::Interrupted;
         };
@@ -65,7 +65,7 @@ impl MainEnd {
 
     /// Classifies the response of a JobManager that ran main(). In a retry, a duplicate can be the job of an earlier
     /// attempt's main().
-    pub fn of_response(response: Result<(), ClusterError>, is_retry: bool) -> Self {
+    pub(crate) fn of_response(response: Result<(), ClusterError>, is_retry: bool) -> Self {
         match response {
             Ok(()) => Self::Returned,
             Err(ClusterError::Refused { text, .. }) => match is_duplicate(&text) {

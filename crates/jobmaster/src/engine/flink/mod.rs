@@ -56,7 +56,7 @@ type Jobs = Arc<HashMap<String, JobStatus>>;
 
 /// The result of one poll of the cluster's job list.
 #[derive(Debug, Clone)]
-pub struct JobsPoll {
+pub(crate) struct JobsPoll {
     /// When the poll began. Its result is at least this recent.
     pub(crate) began: Instant,
     pub(crate) jobs: Result<Jobs, ClusterError>,
@@ -95,7 +95,7 @@ impl Activity {
 
 /// A node's connection to its Flink cluster, shared by all of its JobMasters.
 #[derive(Debug)]
-pub struct Flink {
+pub(crate) struct Flink {
     /// The client of the cluster's REST API.
     pub cluster: Cluster,
     /// The `bin/flink` that submits jobs. If `None`, a JobManager runs main().
@@ -111,7 +111,7 @@ pub struct Flink {
 
 impl Flink {
     /// Returns `None` if no cluster is configured.
-    pub fn of(config: &HostConfig) -> Result<Option<Arc<Self>>, ConfigError> {
+    pub(crate) fn of(config: &HostConfig) -> Result<Option<Arc<Self>>, ConfigError> {
         let Some(FlinkSettings { cluster, resubmits }) = FlinkSettings::of(config)? else { return Ok(None) };
         let home = &config.flink_home;
         Ok(Some(Arc::new(Self {
@@ -136,7 +136,7 @@ impl Flink {
     }
 
     /// Returns the directory of the Flink installation that submits jobs, if there is one.
-    pub fn home(&self) -> Option<String> {
+    pub(crate) fn home(&self) -> Option<String> {
         let home = self.program.as_ref()?.parent()?.parent()?;
         Some(home.display().to_string())
     }

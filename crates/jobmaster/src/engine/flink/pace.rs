@@ -17,7 +17,7 @@ pub(super) struct Pace(Option<JobsPoll>);
 
 impl Pace {
     /// Returns the time until the next poll.
-    pub fn observe(&mut self, poll: &JobsPoll) -> Duration {
+    pub(crate) fn observe(&mut self, poll: &JobsPoll) -> Duration {
         if !is_steady(poll) {
             self.0 = None;
             return PERIOD;

@@ -20,7 +20,7 @@ pub(super) struct ReportFile {
 }
 
 impl ReportFile {
-    pub fn setting(&self, dir: &AttemptDir) -> Setting {
+    pub(crate) fn setting(&self, dir: &AttemptDir) -> Setting {
         (
             format!("high-availability.metastore.{}", self.key),
             dir.current_dir().join(self.name).display().to_string(),
@@ -28,12 +28,12 @@ impl ReportFile {
     }
 
     /// Like [`Self::try_read`], for a report whose absence decides no outcome.
-    pub fn read(&self, dir: &AttemptDir) -> Option<String> {
+    pub(crate) fn read(&self, dir: &AttemptDir) -> Option<String> {
         self.try_read(dir).ok().flatten()
     }
 
     /// Fails only if the host does. The job can write to its directory, so the file may be anything, also a link or a pipe.
-    pub fn try_read(&self, dir: &AttemptDir) -> io::Result<Option<String>> {
+    pub(crate) fn try_read(&self, dir: &AttemptDir) -> io::Result<Option<String>> {
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let read = || -> io::Result<String> {
             let file = File::from(rustix::fs::open(dir.current_dir().join(self.name), flags, Mode::empty())?);

@@ -23,7 +23,7 @@ pub(super) struct Restore<'a> {
 }
 
 impl<'a> Restore<'a> {
-    pub fn of(spec: &'a JobSpec) -> Self {
+    pub(crate) fn of(spec: &'a JobSpec) -> Self {
         let setting = |keys: [&str; 2]| {
             let value = keys.iter().find_map(|key| spec.configuration.get(*key));
             value.map(|value| value.trim()).filter(|value| !value.is_empty())
@@ -38,7 +38,7 @@ impl<'a> Restore<'a> {
     }
 
     /// The flags of `flink run`.
-    pub fn flags(&self) -> Vec<String> {
+    pub(crate) fn flags(&self) -> Vec<String> {
         let mut flags = Vec::new();
         flags.extend(self.path.into_iter().flat_map(|path| flag("-s", "--fromSavepoint", path)));
         if self.allows_non_restored_state {

@@ -71,7 +71,7 @@ const METASTORE_KEYS: [&str; 3] = ["engine", "engine.", "on-lost-store"];
 
 impl Start<'_> {
     /// Returns the job guard's spec for `flink run`. Reads and writes the disk.
-    pub fn submission(&self, flink: &Flink) -> Result<Spec, LaunchError> {
+    pub(crate) fn submission(&self, flink: &Flink) -> Result<Spec, LaunchError> {
         let program = flink.program.as_deref().unwrap_or(Path::new("bin/flink")).to_string_lossy();
         let program = find_program(&program)
             .map_err(|reason| LaunchError::Flink(failure(ExitClass::NoFlink, self.no_flink(&reason))))?;
@@ -140,7 +140,7 @@ impl Start<'_> {
     }
 
     /// Returns the JAR to upload to a JobManager, and the body of the request that runs it. Reads and writes the disk.
-    pub fn request(&self) -> Result<(PathBuf, Value), LaunchError> {
+    pub(crate) fn request(&self) -> Result<(PathBuf, Value), LaunchError> {
         let jar = self.merged_jar(None)?;
         let job = &self.job.spec;
         let settings: Map<String, Value> = [self.settings(), self.secret_settings()?]
@@ -226,7 +226,7 @@ fn cli_address(cluster: &Cluster) -> Result<String, LaunchError> {
 }
 
 /// Extracts the cause of a failed submission from the output of `flink run`.
-pub fn judge(dir: &AttemptDir, exit: &ExitRecord) -> Exit {
+pub(crate) fn judge(dir: &AttemptDir, exit: &ExitRecord) -> Exit {
     let outputs = ["stderr", "stdout"].map(|stream| logs::last_lines(dir.path(), stream, SEARCHED_LINES));
     let mut text = cause(&outputs[0]).or_else(|| cause(&outputs[1])).unwrap_or_else(|| last_line(&outputs));
     finish(&mut text);
@@ -234,7 +234,7 @@ pub fn judge(dir: &AttemptDir, exit: &ExitRecord) -> Exit {
 }
 
 /// Converts a JobManager's rejection of a submission to a failure.
-pub fn refused(mut text: String) -> Exit {
+pub(crate) fn refused(mut text: String) -> Exit {
     finish(&mut text);
     failure(ExitClass::MainFailed, text)
 }
@@ -265,13 +265,13 @@ fn last_line(outputs: &[String]) -> String {
 }
 
 /// True if Flink's script found no Java to run the program with.
-pub fn has_no_java(reason: &Exit) -> bool {
+pub(crate) fn has_no_java(reason: &Exit) -> bool {
     reason.text.contains("specify JAVA_HOME")
 }
 
 /// Returns true if the submission failed through no fault of the job: the cluster was unreachable, or the request went
 /// to a JobManager other than the one that has the JAR.
-pub fn could_not_reach(reason: &Exit) -> bool {
+pub(crate) fn could_not_reach(reason: &Exit) -> bool {
     let flinks_own = [
         "_job.jar does not exist",
         "flink.runtime.rest.ConnectionIdleException",

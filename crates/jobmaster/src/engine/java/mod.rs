@@ -85,7 +85,7 @@ impl From<Exit> for CommandError {
 }
 
 impl JavaCommand<'_> {
-    pub fn build(self, dir: &AttemptDir, config: &HostConfig) -> Result<CommandLine, CommandError> {
+    pub(crate) fn build(self, dir: &AttemptDir, config: &HostConfig) -> Result<CommandLine, CommandError> {
         let target = self.target(dir, config).inspect_err(|_| dir.remove_launch_files())?;
         Ok(CommandLine { arguments: [self.options, target.arguments, self.args.to_vec()].concat(), ..target })
     }

@@ -79,7 +79,7 @@ struct Wanted<'a> {
 
 impl Named {
     /// Returns the warning about the missing entries, if there are any.
-    pub fn warning(&self) -> Option<String> {
+    pub(crate) fn warning(&self) -> Option<String> {
         if self.missing.is_empty() {
             return None;
         }
@@ -98,7 +98,7 @@ impl Named {
 
 impl<'a> Search<'a> {
     /// Follows the `Class-Path` of the program's `jar` depth first, for at most [`MAX_FOLLOWED`] entries.
-    pub fn follow(&self, jar: &Path, manifest: &Manifest) -> Named {
+    pub(crate) fn follow(&self, jar: &Path, manifest: &Manifest) -> Named {
         let program = self.packages.iter().find_map(|package| Found::at(package, jar));
         let mut pending = wanted_by(manifest, Path::new(""), program.as_ref(), true);
         let (mut named, mut of_libraries) = (Named::default(), Vec::new());

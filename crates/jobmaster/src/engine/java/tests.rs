@@ -28,7 +28,7 @@ pub(super) struct Fixture {
 }
 
 impl Fixture {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let root = tempfile::tempdir().unwrap();
         let dir = AttemptDir::at(root.path().join("attempt"));
         Self { root, dir, config: HostConfig { min_free: ByteSize(0), ..HostConfig::default() } }
@@ -41,15 +41,15 @@ impl Fixture {
         path
     }
 
-    pub fn jar(&self, name: &str, files: &[(&str, &[u8])]) -> PathBuf {
+    pub(crate) fn jar(&self, name: &str, files: &[(&str, &[u8])]) -> PathBuf {
         self.file(name, &archive(files))
     }
 
-    pub fn read(&self, name: &str) -> Vec<u8> {
+    pub(crate) fn read(&self, name: &str) -> Vec<u8> {
         fs::read(self.root.path().join(name)).unwrap()
     }
 
-    pub fn compile(&self, options: &[&str], sources: &[(&str, &str)]) {
+    pub(crate) fn compile(&self, options: &[&str], sources: &[(&str, &str)]) {
         let mut javac = Command::new("javac");
         javac
             .args(["-J-XX:TieredStopAtLevel=1", "-Xlint:-options", "-d"])
@@ -80,7 +80,7 @@ impl Fixture {
     }
 
     /// Returns the arguments of `java` for a job whose library, `package`, has these JARs.
-    pub fn build(
+    pub(crate) fn build(
         &self,
         jar: &Path,
         jars: &[PathBuf],

@@ -30,7 +30,7 @@ pub(super) struct End {
 
 impl End {
     /// Returns `None` if there is no exit record.
-    pub fn read(dir: &AttemptDir) -> Option<Self> {
+    pub(crate) fn read(dir: &AttemptDir) -> Option<Self> {
         let (exit, usage) = dir.read_end().ok()??;
         let streams = ["stderr", "stdout"].map(|stream| logs::last_lines(dir.path(), stream, READ_LINES));
         let is_message =
@@ -45,7 +45,7 @@ impl End {
     /// * It has the same exit status, and has printed only what the test has.
     /// * It has printed something. Whatever broke Java may also have killed a silent main().
     /// * It has used about as little CPU time. A main() that starts another JVM may pass on that one's failure.
-    pub fn explains(&self, attempt: &Self) -> bool {
+    pub(crate) fn explains(&self, attempt: &Self) -> bool {
         let is_as_short = |(test, attempt)| attempt <= test + test / 2 + CPU_TOLERANCE_MS;
         self.status == attempt.status
             && !attempt.lines.is_empty()
@@ -63,7 +63,7 @@ impl End {
 
     /// Says how the program has ended, with its first messages. Every viewer reads a fault, and a JVM quotes the options
     /// that it rejects, so the values of all `options` are masked.
-    pub fn describe(&self, options: &[String]) -> String {
+    pub(crate) fn describe(&self, options: &[String]) -> String {
         let status = match self.status {
             (Some(code), _) => format!("exits with code {code}"),
             (None, signal) => format!("is killed by signal {}", signal.unwrap_or_default()),

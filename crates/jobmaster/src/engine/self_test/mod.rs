@@ -69,7 +69,7 @@ pub(crate) struct Failure {
 }
 
 impl Subject {
-    pub fn runtime(&self) -> Runtime {
+    pub(crate) fn runtime(&self) -> Runtime {
         match self {
             Self::Java => Runtime::Java,
             Self::FlinkClient { .. } => Runtime::FlinkClient,
@@ -77,7 +77,7 @@ impl Subject {
         }
     }
 
-    pub fn fault(&self) -> Fault {
+    pub(crate) fn fault(&self) -> Fault {
         match self {
             Self::Java => Fault::JAVA,
             Self::FlinkClient { .. } => Fault::FLINK_CLIENT,
@@ -86,7 +86,7 @@ impl Subject {
     }
 
     /// Runs the test. Only one test of a subject may run at a time.
-    pub async fn test(&self, options: &NodeOptions, work_dir: &Path) -> Verdict {
+    pub(crate) async fn test(&self, options: &NodeOptions, work_dir: &Path) -> Verdict {
         let name = format!("self-test-{}", self.fault());
         match self {
             Self::Java => self.test_java(options, Helper::new(work_dir, &name)).await,
@@ -197,7 +197,7 @@ impl Subject {
     }
 
     /// Words a failure.
-    pub fn failure(&self, cause: &str) -> Failure {
+    pub(crate) fn failure(&self, cause: &str) -> Failure {
         let (what, remedy) = match self {
             Self::Java => (
                 "Java, and takes no jobs that need it".to_owned(),
@@ -220,7 +220,7 @@ impl Subject {
 
 impl Failure {
     /// True if the attempt in `dir` has ended exactly like the test, so that its main() has not started. Reads the disk.
-    pub fn explains(&self, dir: &AttemptDir) -> bool {
+    pub(crate) fn explains(&self, dir: &AttemptDir) -> bool {
         self.end.as_ref().zip(End::read(dir)).is_some_and(|(test, attempt)| test.explains(&attempt))
     }
 }

@@ -30,7 +30,7 @@ pub(super) struct Bulk {
 
 impl Bulk {
     /// The attempt must have no process. Its newest small files are kept.
-    pub fn of(dir: &AttemptDir) -> Self {
+    pub(crate) fn of(dir: &AttemptDir) -> Self {
         let (mut bulk, mut small) = (Vec::new(), Vec::new());
         // A job without a sandbox can replace these with links, which are not followed.
         let parents = [dir.current_dir(), dir.tmp_dir()];
@@ -55,13 +55,13 @@ impl Bulk {
         Self { dir: dir.clone(), paths: bulk }
     }
 
-    pub fn measure(&self) -> Space {
+    pub(crate) fn measure(&self) -> Space {
         let mut space = Space::default();
         self.paths.iter().for_each(|path| space += Space::of_tree(path));
         space
     }
 
-    pub fn delete(&self) -> io::Result<()> {
+    pub(crate) fn delete(&self) -> io::Result<()> {
         let cwd = self.dir.current_dir();
         let needs_note = self.paths.iter().any(|path| path.starts_with(&cwd));
         // A full disk may take the note only after the deletion.

@@ -43,17 +43,17 @@ pub(super) struct Expiry {
 }
 
 impl Expiry {
-    pub fn new(jobs_dir: PathBuf, retention: Duration) -> Self {
+    pub(crate) fn new(jobs_dir: PathBuf, retention: Duration) -> Self {
         Self { jobs_dir, retention, pass: None, due: Instant::now() + RESCAN_EVERY, is_first_pass: true }
     }
 
     /// Returns the time until the next batch.
-    pub fn due_in(&self) -> Duration {
+    pub(crate) fn due_in(&self) -> Duration {
         self.due.saturating_duration_since(Instant::now())
     }
 
     /// Checks one batch, if it is due. Returns the jobs whose directories it has deleted.
-    pub async fn prune_if_due(&mut self, kv: &dyn Kv, locks: &JobDirLocks) -> Vec<JobId> {
+    pub(crate) async fn prune_if_due(&mut self, kv: &dyn Kv, locks: &JobDirLocks) -> Vec<JobId> {
         if !self.due_in().is_zero() {
             return Vec::new();
         }

@@ -23,7 +23,7 @@ pub(super) struct JobFiles {
 
 impl JobFiles {
     /// Returns `None` if the job has no directory.
-    pub fn measure(jobs_dir: &Path, job: JobId) -> Option<Self> {
+    pub(crate) fn measure(jobs_dir: &Path, job: JobId) -> Option<Self> {
         let (path, mut working) = (jobs_dir.join(job.as_str()), Space::default());
         attempts_of(&path).iter().for_each(|(_, dir)| working += Bulk::of(dir).measure());
         let total = Space::of_tree(&path);
@@ -61,7 +61,7 @@ pub(super) struct Inventory {
 
 impl Inventory {
     /// Adds a job at a position that it has had, or else as the newest.
-    pub fn insert(&mut self, files: JobFiles, position: Option<Position>) {
+    pub(crate) fn insert(&mut self, files: JobFiles, position: Option<Position>) {
         self.remove(&files.job);
         self.next += 1;
         let position = position.unwrap_or(self.next);
@@ -70,18 +70,18 @@ impl Inventory {
         self.by_age.insert(position, files);
     }
 
-    pub fn remove(&mut self, job: &JobId) -> Option<Position> {
+    pub(crate) fn remove(&mut self, job: &JobId) -> Option<Position> {
         let position = self.positions.remove(job)?;
         self.total -= self.by_age.remove(&position)?.total;
         Some(position)
     }
 
-    pub fn total(&self) -> Space {
+    pub(crate) fn total(&self) -> Space {
         self.total
     }
 
     /// Returns the oldest jobs, as many as `disk` lacks the space for, but at most `limit`.
-    pub fn excess(&self, mut disk: Disk, limit: usize) -> Vec<(JobFiles, Extent)> {
+    pub(crate) fn excess(&self, mut disk: Disk, limit: usize) -> Vec<(JobFiles, Extent)> {
         let (mut kept, mut excess) = (self.total, Vec::new());
         for files in self.by_age.values().take(limit) {
             if !disk.is_low_beside(kept) {

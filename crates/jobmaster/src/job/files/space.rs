@@ -39,17 +39,17 @@ pub(super) struct SpaceKeeper {
 }
 
 impl SpaceKeeper {
-    pub fn new(jobs_dir: PathBuf) -> Self {
+    pub(crate) fn new(jobs_dir: PathBuf) -> Self {
         Self { jobs_dir, inventory: None, spared: HashMap::new(), retry_at: Instant::now() }
     }
 
     /// Returns the size of the ended jobs, or 0 while the disk is too empty for that to matter.
-    pub fn ended_bytes(&self) -> u64 {
+    pub(crate) fn ended_bytes(&self) -> u64 {
         self.inventory.as_ref().map_or(0, |inventory| inventory.total().bytes)
     }
 
     /// Drops a job whose directory is gone.
-    pub fn forget(&mut self, job: &JobId) {
+    pub(crate) fn forget(&mut self, job: &JobId) {
         self.spared.remove(job);
         if let Some(inventory) = &mut self.inventory {
             inventory.remove(job);
@@ -58,7 +58,7 @@ impl SpaceKeeper {
 
     /// Deletes what `disk` lacks the space for, and returns the number of bytes. `released` are the jobs that a JobMaster has
     /// left since the last call.
-    pub async fn free_space(
+    pub(crate) async fn free_space(
         &mut self,
         kv: &dyn Kv,
         locks: &JobDirLocks,

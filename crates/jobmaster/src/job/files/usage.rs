@@ -23,10 +23,10 @@ pub(super) struct Space {
 }
 
 impl Space {
-    pub const UNLIMITED: Self = Self { bytes: u64::MAX, inodes: u64::MAX };
+    pub(crate) const UNLIMITED: Self = Self { bytes: u64::MAX, inodes: u64::MAX };
 
     /// Measures a file, or a directory with its content. It follows no symbolic link.
-    pub fn of_tree(path: &Path) -> Self {
+    pub(crate) fn of_tree(path: &Path) -> Self {
         let (mut space, mut pending) = (Self::default(), vec![path.to_owned()]);
         while let Some(path) = pending.pop() {
             let Ok(file) = path.symlink_metadata() else { continue };
@@ -67,7 +67,7 @@ pub(super) struct Disk {
 
 impl Disk {
     /// Returns `None` if the file system reports no size.
-    pub fn measure(work_dir: &Path, min_free_bytes: u64) -> Option<Self> {
+    pub(crate) fn measure(work_dir: &Path, min_free_bytes: u64) -> Option<Self> {
         let stat = statvfs(work_dir).ok().filter(|stat| stat.f_blocks > 0)?;
         let space = |blocks: u64, inodes| Space { bytes: blocks.saturating_mul(stat.f_frsize), inodes };
         let (free, total) = (space(stat.f_bavail, stat.f_favail), space(stat.f_blocks, stat.f_files));
@@ -75,7 +75,7 @@ impl Disk {
     }
 
     /// Returns the free space that the node keeps for as long as it has anything to delete.
-    pub fn wanted_bytes(self) -> u64 {
+    pub(crate) fn wanted_bytes(self) -> u64 {
         self.wanted_beside(0)
     }
 
@@ -87,25 +87,25 @@ impl Disk {
     }
 
     /// True if ended jobs that take this much must give up some of it.
-    pub fn is_low_beside(self, ended: Space) -> bool {
+    pub(crate) fn is_low_beside(self, ended: Space) -> bool {
         let lacks_bytes =
             self.free.bytes < self.wanted_beside(ended.bytes) && ended.bytes > ALWAYS_KEPT_BYTES;
         lacks_bytes || self.lacks_inodes_beside(ended)
     }
 
-    pub fn lacks_inodes_beside(self, ended: Space) -> bool {
+    pub(crate) fn lacks_inodes_beside(self, ended: Space) -> bool {
         self.free.inodes < (self.total.inodes / FREE_DIVISOR).min(ended.inodes)
     }
 
     /// True if the size of ended jobs can matter: for their deletion, or for a package of up to [`MIN_HEADROOM_BYTES`].
-    pub fn needs_inventory(self) -> bool {
+    pub(crate) fn needs_inventory(self) -> bool {
         self.is_low_beside(Space::UNLIMITED)
             || self.free.bytes < self.wanted_bytes().saturating_add(MIN_HEADROOM_BYTES)
     }
 
     /// Returns the free space that a new package must leave. Ended jobs fill a small disk up to [`Self::wanted_bytes`], so they
     /// yield what they have beyond the size of the headroom. Otherwise they would keep out every package.
-    pub fn upload_reserve_bytes(self, ended_bytes: u64) -> u64 {
+    pub(crate) fn upload_reserve_bytes(self, ended_bytes: u64) -> u64 {
         let headroom = self.wanted_bytes() - self.min_free_bytes;
         let yielded = ended_bytes.saturating_sub(headroom);
         self.min_free_bytes.saturating_add(headroom.saturating_sub(yielded))

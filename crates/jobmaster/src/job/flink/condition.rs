@@ -44,7 +44,7 @@ pub(super) struct PollHistory {
 }
 
 impl PollHistory {
-    pub fn new(began: Instant) -> Self {
+    pub(crate) fn new(began: Instant) -> Self {
         Self {
             began,
             was_running: false,
@@ -57,16 +57,21 @@ impl PollHistory {
     }
 
     /// Identifies the last restart.
-    pub fn last_restart_ms(&self) -> Option<u64> {
+    pub(crate) fn last_restart_ms(&self) -> Option<u64> {
         self.restarts.last_ms()
     }
 
     /// Lets the job settle at once after the restarts so far, because they were requested.
-    pub fn forget_restarts(&mut self) {
+    pub(crate) fn forget_restarts(&mut self) {
         self.restarts = RecentRestarts::default();
     }
 
-    pub fn observe(&mut self, seen: &Observation, last_outage: Option<Instant>, now: Instant) -> Condition {
+    pub(crate) fn observe(
+        &mut self,
+        seen: &Observation,
+        last_outage: Option<Instant>,
+        now: Instant,
+    ) -> Condition {
         let Some(state) = seen.state else {
             // A JobManager that has just started needs time to recover its jobs, so an outage resets the clock.
             let since = self.missing_since.filter(|since| last_outage.is_none_or(|outage| outage < *since));

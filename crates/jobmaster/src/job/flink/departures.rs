@@ -13,7 +13,7 @@ pub(super) struct Departures {
 }
 
 impl Departures {
-    pub fn observe(&mut self, application: Option<Application>) {
+    pub(crate) fn observe(&mut self, application: Option<Application>) {
         let Some(application) = application else { return };
         if application.has_leaving_task_manager()
             || self.known.iter().any(|number| !application.task_managers.contains(number))
@@ -23,7 +23,7 @@ impl Departures {
         self.known = application.task_managers;
     }
 
-    pub fn any_within(&self, time: Duration) -> bool {
+    pub(crate) fn any_within(&self, time: Duration) -> bool {
         self.last_at.is_some_and(|at| at.elapsed() < time)
     }
 }

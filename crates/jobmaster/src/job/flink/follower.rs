@@ -96,7 +96,7 @@ pub(super) struct Follower {
 }
 
 impl Follower {
-    pub fn new(forgotten_after: Duration, now: Instant) -> Self {
+    pub(crate) fn new(forgotten_after: Duration, now: Instant) -> Self {
         Self {
             forgotten_after,
             history: PollHistory::new(now),
@@ -106,7 +106,7 @@ impl Follower {
         }
     }
 
-    pub fn decide(&mut self, mut seen: Observation, context: Context) -> Decision {
+    pub(crate) fn decide(&mut self, mut seen: Observation, context: Context) -> Decision {
         self.further = self.further.after(&seen.further);
         // Flink drops a finished job after a while, even if its main() or a further job still runs. That is no loss. But if
         // a live further job has vanished too, the cluster has restarted, and the run must not end as FINISHED.

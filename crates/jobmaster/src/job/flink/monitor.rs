@@ -39,13 +39,13 @@ pub(super) struct Monitor<'a> {
 }
 
 impl<'a> Monitor<'a> {
-    pub fn new(owner: &'a Owner, flink: &'a Flink) -> Self {
+    pub(crate) fn new(owner: &'a Owner, flink: &'a Flink) -> Self {
         Self { owner, flink, observer: ClusterObserver::new(owner, flink) }
     }
 
     /// Monitors a job that the cluster has, and its main() if that is still running, until the run ends. Each round
     /// observes, lets [`Follower`] decide, and acts.
-    pub async fn follow(&mut self, job: &Job, main: &mut Option<Main<'_>>) -> StopReason {
+    pub(crate) async fn follow(&mut self, job: &Job, main: &mut Option<Main<'_>>) -> StopReason {
         let mut follower = Follower::new(self.owner.host.options.host.flink_forgotten_after, Instant::now());
         let mut restart = RestartCause::default();
         let mut departures = Departures::default();
@@ -165,7 +165,11 @@ impl<'a> Monitor<'a> {
 
     /// If the job was cancelled, is out of time, lost a package or has no TaskManager, cancels it on the cluster
     /// before its record is marked as ended.
-    pub async fn cancel_on_cluster(&mut self, halt: StopReason, mut has_stopped_work: bool) -> StopReason {
+    pub(crate) async fn cancel_on_cluster(
+        &mut self,
+        halt: StopReason,
+        mut has_stopped_work: bool,
+    ) -> StopReason {
         let must_cancel = match &halt {
             StopReason::Cancelled(_) => true,
             StopReason::Over { exit, .. } => {

@@ -39,7 +39,7 @@ pub(super) struct ClusterObserver<'a> {
 }
 
 impl<'a> ClusterObserver<'a> {
-    pub fn new(owner: &'a Owner, flink: &'a Flink) -> Self {
+    pub(crate) fn new(owner: &'a Owner, flink: &'a Flink) -> Self {
         Self {
             owner,
             flink,
@@ -51,7 +51,7 @@ impl<'a> ClusterObserver<'a> {
     }
 
     /// The job in the first successful poll that starts after this call. Flink's list can omit a live job.
-    pub async fn listed(&mut self) -> Observation {
+    pub(crate) async fn listed(&mut self) -> Observation {
         let since = Instant::now();
         if std::mem::take(&mut self.is_urgent) {
             self.flink.hurry();
@@ -80,7 +80,7 @@ impl<'a> ClusterObserver<'a> {
     }
 
     /// Like [`Self::listed`], but a job is only missing if its own status confirms that.
-    pub async fn confirmed(&mut self) -> Observation {
+    pub(crate) async fn confirmed(&mut self) -> Observation {
         loop {
             let listed = self.listed().await;
             if listed.state.is_some() {
@@ -94,7 +94,7 @@ impl<'a> ClusterObserver<'a> {
     }
 
     /// Records the first error of an outage, and leaves the job's state as it is.
-    pub async fn report_outage(&mut self, error: &ClusterError) {
+    pub(crate) async fn report_outage(&mut self, error: &ClusterError) {
         self.last_outage = Some(Instant::now());
         if self.owner.cached().is_some_and(|job| job.wait_cause() == Some(WaitCause::FlinkOutage)) {
             return;
@@ -105,29 +105,29 @@ impl<'a> ClusterObserver<'a> {
         self.owner.note(|view| say_waiting_at(view, id, epoch, Some(&reason), now_ms())).await;
     }
 
-    pub fn why_task_manager_is_missing(&self) -> Option<String> {
+    pub(crate) fn why_task_manager_is_missing(&self) -> Option<String> {
         self.missing_task_manager.as_ref().and_then(|cause| cause.borrow().clone())
     }
 
     /// Adds the failure of a missing TaskManager to a reason, because it is probably the cause.
-    pub fn with_task_manager_failure(&self, reason: Option<String>) -> Option<String> {
+    pub(crate) fn with_task_manager_failure(&self, reason: Option<String>) -> Option<String> {
         let failure = self.why_task_manager_is_missing();
         reason.into_iter().chain(failure).reduce(|reason, failure| format!("{reason}; {failure}"))
     }
 
     /// Records what the job waits for, or that it no longer waits.
-    pub async fn report(&self, waiting: Option<&str>) {
+    pub(crate) async fn report(&self, waiting: Option<&str>) {
         let is_restarting = self.recorded().is_some_and(|(is_restarting, _)| is_restarting);
         self.report_health(is_restarting, waiting).await;
     }
 
     /// Like [`Self::report`], and records the job as RUNNING.
-    pub async fn report_running(&self, waiting: Option<&str>) {
+    pub(crate) async fn report_running(&self, waiting: Option<&str>) {
         self.report_health(false, waiting).await;
     }
 
     /// Like [`Self::report`], and records the job as RESTARTING.
-    pub async fn report_restarting(&self, waiting: Option<&str>) {
+    pub(crate) async fn report_restarting(&self, waiting: Option<&str>) {
         self.report_health(true, waiting).await;
     }
 

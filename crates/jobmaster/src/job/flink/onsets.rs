@@ -10,7 +10,7 @@ pub(super) struct Onsets<K>(BTreeMap<K, Instant>);
 
 impl<K: Ord> Onsets<K> {
     /// Records the conditions that hold now, and forgets the others.
-    pub fn observe(&mut self, conditions: impl IntoIterator<Item = K>) {
+    pub(crate) fn observe(&mut self, conditions: impl IntoIterator<Item = K>) {
         let (mut known, now) = (std::mem::take(&mut self.0), Instant::now());
         for condition in conditions {
             let onset = known.remove(&condition).unwrap_or(now);
@@ -18,11 +18,11 @@ impl<K: Ord> Onsets<K> {
         }
     }
 
-    pub fn get(&self, condition: &K) -> Option<Instant> {
+    pub(crate) fn get(&self, condition: &K) -> Option<Instant> {
         self.0.get(condition).copied()
     }
 
-    pub fn earliest(&self) -> Option<Instant> {
+    pub(crate) fn earliest(&self) -> Option<Instant> {
         self.0.values().min().copied()
     }
 }

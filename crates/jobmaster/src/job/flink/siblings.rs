@@ -21,12 +21,12 @@ pub(super) struct Siblings<'a> {
 
 impl<'a> Siblings<'a> {
     /// Returns `None` for a job without a deployment.
-    pub fn of(owner: &'a Owner, flink: &'a Flink, job: &Job) -> Option<Self> {
+    pub(crate) fn of(owner: &'a Owner, flink: &'a Flink, job: &Job) -> Option<Self> {
         Some(Self { owner, flink, member: job.membership()? })
     }
 
     /// Waits until the cluster runs no other job of the deployment, and cancels those that were replaced.
-    pub async fn until_alone(&self, observer: &mut ClusterObserver<'_>) {
+    pub(crate) async fn until_alone(&self, observer: &mut ClusterObserver<'_>) {
         loop {
             match self.live_sibling().await {
                 Ok(None) => return,
@@ -61,7 +61,7 @@ impl<'a> Siblings<'a> {
     }
 
     /// Cancels each replaced job of the deployment that appears on the cluster.
-    pub async fn cancel_earlier(&self) -> ! {
+    pub(crate) async fn cancel_earlier(&self) -> ! {
         let mut polls = self.flink.polls();
         loop {
             // The sender lives as long as the node.

@@ -52,7 +52,7 @@ pub(super) struct SnapshotTracker<'a> {
 }
 
 impl<'a> SnapshotTracker<'a> {
-    pub fn new(owner: &'a Owner, flink: &'a Flink, job: &Job) -> Self {
+    pub(crate) fn new(owner: &'a Owner, flink: &'a Flink, job: &Job) -> Self {
         Self {
             owner,
             flink,
@@ -65,7 +65,7 @@ impl<'a> SnapshotTracker<'a> {
         }
     }
 
-    pub fn of_application(owner: &'a Owner, flink: &'a Flink, job: &Job, dir: AttemptDir) -> Self {
+    pub(crate) fn of_application(owner: &'a Owner, flink: &'a Flink, job: &Job, dir: AttemptDir) -> Self {
         Self { dir: Some(dir), ..Self::new(owner, flink, job) }
     }
 
@@ -76,7 +76,7 @@ impl<'a> SnapshotTracker<'a> {
     }
 
     /// Runs while the cluster has the job.
-    pub async fn track(&mut self) -> ! {
+    pub(crate) async fn track(&mut self) -> ! {
         self.was_created = true;
         let mut views = self.owner.host.views.clone();
         let mut due = Instant::now();
@@ -304,7 +304,7 @@ impl<'a> SnapshotTracker<'a> {
 
     /// Records the last snapshots of a job that is about to end, and returns its stop reason. The job of a deployment does
     /// not end while the cluster is unreachable.
-    pub async fn finish(&mut self, halt: StopReason) -> StopReason {
+    pub(crate) async fn finish(&mut self, halt: StopReason) -> StopReason {
         let owner = self.owner;
         let is_unknown = match &halt {
             StopReason::Over { exit, .. } => exit.known_class() == Some(ExitClass::OutcomeUnknown),
@@ -386,7 +386,7 @@ impl<'a> SnapshotTracker<'a> {
     }
 
     /// Records that the job has finished, which deletes its checkpoints, when its JobManager can no longer report that.
-    pub async fn note_finished(&mut self) {
+    pub(crate) async fn note_finished(&mut self) {
         self.write(Observed::Ended {
             state: JobState::Finished,
             report: Report::default(),
@@ -396,7 +396,7 @@ impl<'a> SnapshotTracker<'a> {
     }
 
     /// Handles a job that the cluster does not have. If this node sees its checkpoints, it looks for the last one.
-    pub async fn note_forgotten(&mut self) -> Result<(), ClusterError> {
+    pub(crate) async fn note_forgotten(&mut self) -> Result<(), ClusterError> {
         let directory = match report::checkpoint_directory(self.flink, &self.owner.id, &self.known).await {
             // The cluster will not name the directory, however often it is asked.
             Err(ClusterError::Refused { status, .. }) if status.is_client_error() => None,

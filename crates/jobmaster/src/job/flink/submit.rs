@@ -49,12 +49,12 @@ pub(super) struct Submission<'a> {
 }
 
 impl<'a> Submission<'a> {
-    pub fn new(owner: &'a Owner, flink: &'a Flink) -> Self {
+    pub(crate) fn new(owner: &'a Owner, flink: &'a Flink) -> Self {
         Self { owner, flink, stage: Stage::NotStarted }
     }
 
     /// Returns when the cluster has the job and the record says so. A main() that is still running is left in `main`.
-    pub async fn submit_or_adopt(
+    pub(crate) async fn submit_or_adopt(
         &mut self,
         job: &mut Job,
         observer: &mut ClusterObserver<'_>,

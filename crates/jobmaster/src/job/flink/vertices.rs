@@ -58,7 +58,7 @@ struct Listed {
 
 impl VertexReader {
     /// Returns the vertices with only what the job's details have.
-    pub async fn structure(&mut self, owner: &Owner, details: &JobDetails) -> Vec<VertexReading> {
+    pub(crate) async fn structure(&mut self, owner: &Owner, details: &JobDetails) -> Vec<VertexReading> {
         let listed = details.vertices.iter().take(MAX_VERTICES);
         let mut vertices: Vec<_> = listed.filter_map(|vertex| of_details(vertex, &details.plan)).collect();
         if vertices.iter().any(|vertex| !self.names.contains_key(&vertex.id)) {
@@ -71,7 +71,7 @@ impl VertexReader {
     }
 
     /// `is_autoscaled` makes it notice at once when a source begins to report its lag and its partitions.
-    pub async fn read(
+    pub(crate) async fn read(
         &mut self,
         owner: &Owner,
         cluster: &Cluster,

@@ -101,7 +101,7 @@ pub(in crate::job) struct Watchdog<'a> {
 }
 
 impl<'a> Watchdog<'a> {
-    pub fn new(owner: &'a Owner) -> Self {
+    pub(crate) fn new(owner: &'a Owner) -> Self {
         let options = &owner.host.options.host;
         let deadline = Deadline {
             start_timeout: options.flink_start_timeout,
@@ -112,17 +112,17 @@ impl<'a> Watchdog<'a> {
     }
 
     /// True once a JobManager has had its job, or a TaskManager has been registered.
-    pub fn has_started(&self) -> bool {
+    pub(crate) fn has_started(&self) -> bool {
         self.deadline.has_started
     }
 
     /// Returns for how long a JobManager is known to have run its job.
-    pub fn uptime(&self) -> Duration {
+    pub(crate) fn uptime(&self) -> Duration {
         self.uptime.get()
     }
 
     /// Returns once this job's JobManager must be killed.
-    pub async fn until_job_manager_hangs(&mut self, flink: &Flink) -> Exit {
+    pub(crate) async fn until_job_manager_hangs(&mut self, flink: &Flink) -> Exit {
         loop {
             let probe = probe_job_manager(flink, &self.owner.id, self.deadline.has_started, &mut self.uptime);
             if let Some(reason) = probe_round(self.owner, &mut self.deadline, probe).await {
@@ -133,7 +133,7 @@ impl<'a> Watchdog<'a> {
     }
 
     /// Returns once this job's TaskManager must be killed. Never returns for another kind of job.
-    pub async fn until_task_manager_hangs(&mut self, job: &Job) -> StopReason {
+    pub(crate) async fn until_task_manager_hangs(&mut self, job: &Job) -> StopReason {
         let Some(own) = job.task_manager() else { return std::future::pending().await };
         let cluster = loop {
             let secrets = self.owner.secrets(job).await.ok();

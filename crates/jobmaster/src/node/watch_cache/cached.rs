@@ -18,7 +18,7 @@ pub(super) struct Cached {
 }
 
 impl Cached {
-    pub fn new(shared: &Snapshot) -> Self {
+    pub(crate) fn new(shared: &Snapshot) -> Self {
         let read = [JobKey::PREFIX, JobOwnerKey::PREFIX, JobCancelKey::PREFIX, PinKey::PREFIX];
         let covers = shared.covers().iter().cloned().chain(read.map(KeyRange::prefix)).collect();
         let tracked = [UnitKey::PREFIX, CopyKey::PREFIX].map(KeyRange::prefix).into();
@@ -27,34 +27,34 @@ impl Cached {
     }
 
     /// Returns the current view. This is cheap, and successive views share their unchanged keys.
-    pub fn view(&self) -> View {
+    pub(crate) fn view(&self) -> View {
         let mut snapshot = self.keys.clone();
         snapshot.advance(self.revision, &[]);
         snapshot.into()
     }
 
     /// Applies all changes to the shared records up to `revision`.
-    pub fn advance(&mut self, revision: Revision, events: &[Event]) {
+    pub(crate) fn advance(&mut self, revision: Revision, events: &[Event]) {
         self.keys.advance(0, events);
         self.revision = self.revision.max(revision);
     }
 
     /// Returns the revision at which a key was last written, or 0 if it is not held.
-    pub fn mod_revision(&self, key: &[u8]) -> Revision {
+    pub(crate) fn mod_revision(&self, key: &[u8]) -> Revision {
         self.keys.get(key).map_or(0, |kv| kv.mod_revision)
     }
 
     /// Makes the views know a key of a package. It is absent until it is inserted.
-    pub fn track(&mut self, key: &[u8]) {
+    pub(crate) fn track(&mut self, key: &[u8]) {
         self.keys.track(key, None);
     }
 
     /// Makes such a key unknown again, so that no reader takes its package for a removed one.
-    pub fn untrack(&mut self, key: &[u8]) {
+    pub(crate) fn untrack(&mut self, key: &[u8]) {
         self.keys.untrack(key);
     }
 
-    pub fn apply(&mut self, changed: Vec<Changed>) {
+    pub(crate) fn apply(&mut self, changed: Vec<Changed>) {
         for (key, found) in changed {
             match found {
                 Some(found) => self.insert(found),
@@ -63,11 +63,11 @@ impl Cached {
         }
     }
 
-    pub fn insert(&mut self, kv: Arc<KeyValue>) {
+    pub(crate) fn insert(&mut self, kv: Arc<KeyValue>) {
         self.keys.advance(0, &[Event { kind: EventKind::Put, kv, prev: None }]);
     }
 
-    pub fn remove(&mut self, key: Bytes) {
+    pub(crate) fn remove(&mut self, key: Bytes) {
         let kv = Arc::new(KeyValue { key, mod_revision: Revision::MAX, ..KeyValue::default() });
         self.keys.advance(0, &[Event { kind: EventKind::Delete, kv, prev: None }]);
     }

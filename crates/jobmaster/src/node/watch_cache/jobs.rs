@@ -33,20 +33,20 @@ pub(super) struct OwnJobs {
 }
 
 impl OwnJobs {
-    pub fn new(node: &str) -> Self {
+    pub(crate) fn new(node: &str) -> Self {
         Self { node: node.to_owned(), held: BTreeSet::new(), stale: BTreeSet::new(), is_urgent: false }
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.held.is_empty()
     }
 
-    pub fn is_urgent(&self) -> bool {
+    pub(crate) fn is_urgent(&self) -> bool {
         self.is_urgent
     }
 
     /// Returns the range to watch: this node's index entries, or else all cancel requests, owners and jobs.
-    pub fn watched(&self, is_indexed: bool) -> KeyRange {
+    pub(crate) fn watched(&self, is_indexed: bool) -> KeyRange {
         if is_indexed {
             KeyRange::prefix(assigned_to(&self.node))
         } else {
@@ -55,7 +55,12 @@ impl OwnJobs {
     }
 
     /// Fills a new `cached` with this node's jobs.
-    pub async fn load(&mut self, kv: &dyn Kv, is_indexed: bool, cached: &mut Cached) -> Result<(), KvError> {
+    pub(crate) async fn load(
+        &mut self,
+        kv: &dyn Kv,
+        is_indexed: bool,
+        cached: &mut Cached,
+    ) -> Result<(), KvError> {
         self.mark_all_stale();
         // The owner keys show a kept job whose record is damaged, which may have no entry.
         let first = if is_indexed { assigned_to(&self.node) } else { JobKey::PREFIX.to_owned() };
@@ -83,7 +88,7 @@ impl OwnJobs {
     }
 
     /// Marks the job that an event belongs to as stale, if it may concern this node.
-    pub fn note(&mut self, event: &Event, cached: &Cached) {
+    pub(crate) fn note(&mut self, event: &Event, cached: &Cached) {
         let Ok(key) = std::str::from_utf8(&event.kv.key) else { return };
         let job = if let Some(JobKey { job }) = JobKey::decode(key) {
             let is_placed = || Stored::<Job>::read(&event.kv).is_ok_and(|job| self.is_placed_here(&job));
@@ -103,12 +108,12 @@ impl OwnJobs {
         self.stale.insert(job);
     }
 
-    pub fn mark_all_stale(&mut self) {
+    pub(crate) fn mark_all_stale(&mut self) {
         self.stale.extend(self.held.iter().cloned());
     }
 
     /// Reads the stale jobs, each at one revision, and drops those that no longer concern this node.
-    pub async fn refresh(&mut self, kv: &dyn Kv, cached: &mut Cached) -> Result<(), KvError> {
+    pub(crate) async fn refresh(&mut self, kv: &dyn Kv, cached: &mut Cached) -> Result<(), KvError> {
         while !self.stale.is_empty() {
             let jobs: Vec<JobId> = self.stale.iter().take(JOBS_PER_READ).cloned().collect();
             let known = jobs.iter().flat_map(keys_of).map(|key| (key.clone(), cached.mod_revision(&key)));

@@ -41,7 +41,7 @@ pub(super) struct OwnPackages {
 }
 
 impl OwnPackages {
-    pub fn new(node: &str) -> Self {
+    pub(crate) fn new(node: &str) -> Self {
         Self {
             node: node.to_owned(),
             held: BTreeSet::new(),
@@ -54,22 +54,22 @@ impl OwnPackages {
         }
     }
 
-    pub fn is_urgent(&self) -> bool {
+    pub(crate) fn is_urgent(&self) -> bool {
         !self.stale.is_empty()
     }
 
     /// Returns when all packages are read next.
-    pub fn recheck_at(&self) -> Instant {
+    pub(crate) fn recheck_at(&self) -> Instant {
         self.recheck_at
     }
 
     /// Returns the keys to watch: this node's notices, and those for all nodes.
-    pub fn watched(&self) -> [KeyRange; 2] {
+    pub(crate) fn watched(&self) -> [KeyRange; 2] {
         [KeyRange::one(notice_key(&self.node).encode()), KeyRange::one(shared_notice_key().encode())]
     }
 
     /// Fills a new `cached`, which has the jobs already, with this node's packages. It reads every package once.
-    pub async fn load(&mut self, kv: &dyn Kv, cached: &mut Cached) -> Result<(), KvError> {
+    pub(crate) async fn load(&mut self, kv: &dyn Kv, cached: &mut Cached) -> Result<(), KvError> {
         self.mark_all_stale();
         let mut pages = Pages::keys(UnitKey::PREFIX, PACKAGES_PER_READ);
         while let Some(page) = pages.next(kv).await? {
@@ -80,24 +80,24 @@ impl OwnPackages {
     }
 
     /// Marks the package that a notice names as stale.
-    pub fn note(&mut self, event: &Event) {
+    pub(crate) fn note(&mut self, event: &Event) {
         self.stale.extend(noticed_package(&event.kv));
     }
 
-    pub fn request(&mut self, (unit, done): Reread) {
+    pub(crate) fn request(&mut self, (unit, done): Reread) {
         self.requested.insert(unit.clone(), Instant::now() + REQUESTED_PACKAGE_KEPT);
         self.stale.insert(unit);
         self.waiting.push(done);
     }
 
     /// Ends the wait of those who have made requests. Call it after a view with the result has been published.
-    pub fn respond(&mut self) {
+    pub(crate) fn respond(&mut self) {
         for done in self.waiting.drain(..) {
             let _ = done.send(());
         }
     }
 
-    pub fn mark_all_stale(&mut self) {
+    pub(crate) fn mark_all_stale(&mut self) {
         let now = Instant::now();
         self.stale.extend(self.held.iter().cloned());
         self.requested.retain(|_, until| now < *until);
@@ -105,7 +105,7 @@ impl OwnPackages {
     }
 
     /// Reads the stale packages, and drops those that no longer concern this node.
-    pub async fn refresh(&mut self, kv: &dyn Kv, cached: &mut Cached) -> Result<(), KvError> {
+    pub(crate) async fn refresh(&mut self, kv: &dyn Kv, cached: &mut Cached) -> Result<(), KvError> {
         self.note_jobs(&cached.view());
         while !self.stale.is_empty() {
             let units: Vec<UnitId> = self.stale.iter().take(PACKAGES_PER_READ).cloned().collect();

@@ -19,12 +19,12 @@ pub(super) struct Removals {
 }
 
 impl Removals {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.removing.is_empty()
     }
 
     /// Replaces the pins in `cached` with the current ones.
-    pub async fn refresh(&mut self, kv: &dyn Kv, cached: &mut Cached) -> Result<(), KvError> {
+    pub(crate) async fn refresh(&mut self, kv: &dyn Kv, cached: &mut Cached) -> Result<(), KvError> {
         let view = cached.view();
         for (UnitKey { unit }, record) in self.units.since(&view) {
             if matches!(record, Ok(Some(record)) if record.state == UnitState::Removing) {

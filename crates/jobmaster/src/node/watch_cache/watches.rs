@@ -31,7 +31,7 @@ pub(super) struct Watches {
 
 impl Watches {
     /// Watches the changes after `revision`.
-    pub async fn open(
+    pub(crate) async fn open(
         kv: &dyn Kv,
         hints: Vec<KeyRange>,
         shared: Vec<KeyRange>,
@@ -51,14 +51,14 @@ impl Watches {
     }
 
     /// Waits for a batch, and also accepts those that have already arrived. Cancellation loses nothing.
-    pub async fn receive(&mut self) -> Result<(), KvError> {
+    pub(crate) async fn receive(&mut self) -> Result<(), KvError> {
         let delivery = self.deliveries.next().await.ok_or_else(ended)?;
         self.accept(delivery)?;
         self.receive_ready()
     }
 
     /// Accepts the batches that have already arrived.
-    pub fn receive_ready(&mut self) -> Result<(), KvError> {
+    pub(crate) fn receive_ready(&mut self) -> Result<(), KvError> {
         while let Some(Some(delivery)) = self.deliveries.next().now_or_never() {
             self.accept(delivery)?;
         }
@@ -75,7 +75,7 @@ impl Watches {
     }
 
     /// Waits until every watch has delivered everything up to `revision`.
-    pub async fn reach(&mut self, revision: Revision) -> Result<(), KvError> {
+    pub(crate) async fn reach(&mut self, revision: Revision) -> Result<(), KvError> {
         let give_up = Instant::now() + MAX_WATCH_LAG;
         while Instant::now() < give_up {
             for (_, progress) in self.reached.iter().filter(|(reached, _)| *reached < revision) {
@@ -96,16 +96,16 @@ impl Watches {
     }
 
     /// Returns the revision of the newest pending change to a shared record.
-    pub fn newest_shared(&self) -> Option<Revision> {
+    pub(crate) fn newest_shared(&self) -> Option<Revision> {
         self.shared.iter().map(|event| event.kv.mod_revision).max()
     }
 
     /// Takes the changes to shared records up to `revision`. Those of one key are in order.
-    pub fn take_shared(&mut self, revision: Revision) -> Vec<Event> {
+    pub(crate) fn take_shared(&mut self, revision: Revision) -> Vec<Event> {
         self.shared.extract_if(.., |event| event.kv.mod_revision <= revision).collect()
     }
 
-    pub fn take_hints(&mut self) -> Vec<Event> {
+    pub(crate) fn take_hints(&mut self) -> Vec<Event> {
         std::mem::take(&mut self.hints)
     }
 }

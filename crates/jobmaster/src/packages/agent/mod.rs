@@ -50,7 +50,7 @@ struct LocalCopy {
 }
 
 /// Reconciles the packages on disk with the records, for the duration of one session.
-pub struct PackageAgent {
+pub(crate) struct PackageAgent {
     host: Arc<Host>,
     session: ActiveSession,
     /// The copies on disk, by package.
@@ -76,7 +76,7 @@ pub struct PackageAgent {
 
 impl PackageAgent {
     /// Creates an agent whose first round examines all packages.
-    pub fn new(host: Arc<Host>, session: ActiveSession) -> Self {
+    pub(crate) fn new(host: Arc<Host>, session: ActiveSession) -> Self {
         Self {
             rounds: host.rounds.of(NAME),
             host,
@@ -97,7 +97,7 @@ impl PackageAgent {
     }
 
     /// Runs until the session is lost.
-    pub async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         let mut tasks: JoinSet<(Task, Outcome)> = JoinSet::new();
         let mut views = self.host.views.clone();
         let lost = self.session.lost.clone();

@@ -15,7 +15,7 @@ use crate::state::Host;
 
 /// One step of the package agent for one package.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum Task {
+pub(crate) enum Task {
     /// Fetch or verify the copy, so that it is PRESENT. The standby of a create starts while the files are uploaded.
     Ensure(PackageRef),
     /// Fetch a copy that a dispatcher has assigned to this node, usually to replace one that another node lost.
@@ -42,7 +42,7 @@ pub enum Task {
 
 impl Task {
     /// Returns the package that the task concerns.
-    pub fn package(&self) -> &PackageRef {
+    pub(crate) fn package(&self) -> &PackageRef {
         match self {
             Self::Ensure(package)
             | Self::MakeGood(package)
@@ -58,7 +58,7 @@ impl Task {
     }
 
     /// Returns the name of the reconciler counter for this task.
-    pub fn kind(&self) -> &'static str {
+    pub(crate) fn kind(&self) -> &'static str {
         match self {
             Self::Ensure(_) => "copies-ensured",
             Self::MakeGood(_) => "lost-copies-made-good",
@@ -74,14 +74,14 @@ impl Task {
     }
 
     /// Returns true if the task can leave files for garbage collection.
-    pub fn leaves_something(&self) -> bool {
+    pub(crate) fn leaves_something(&self) -> bool {
         matches!(self, Self::Drop(_) | Self::Forget(_) | Self::Abort(..))
     }
 }
 
 /// How a task ended.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub(crate) enum Outcome {
     /// The task succeeded.
     Done,
     /// The records have changed. The next view determines what to do.
@@ -93,7 +93,7 @@ pub enum Outcome {
 }
 
 /// Executes one task, and logs its failure.
-pub async fn execute(host: &Arc<Host>, session: &ActiveSession, task: &Task) -> Outcome {
+pub(crate) async fn execute(host: &Arc<Host>, session: &ActiveSession, task: &Task) -> Outcome {
     let package = task.package();
     let outcome = match task {
         Task::TakePart(package) => take_part(host, session, package).await,

@@ -38,7 +38,7 @@ pub(super) struct Coordinator {
 }
 
 impl Coordinator {
-    pub fn new(host: Arc<Host>, params: &Create, actor: Actor) -> Result<Self, CreateError> {
+    pub(crate) fn new(host: Arc<Host>, params: &Create, actor: Actor) -> Result<Self, CreateError> {
         let Some(session) = host.session.borrow().clone() else { return Err(CreateError::NotRegistered) };
         let operation =
             Operation::new(host, params.unit.clone(), params.timeout).with_request(params.request.clone());
@@ -46,7 +46,7 @@ impl Coordinator {
     }
 
     /// Makes this node the coordinator of a create whose coordinator is lost.
-    pub async fn taking_over(
+    pub(crate) async fn taking_over(
         host: Arc<Host>,
         session: &ActiveSession,
         package: &PackageRef,
@@ -63,7 +63,11 @@ impl Coordinator {
     }
 
     /// Reserves the package's name and version. A file list is stored with the reservation.
-    pub async fn reserve(&mut self, params: &Create, content: &Content) -> Result<Reserved, CreateError> {
+    pub(crate) async fn reserve(
+        &mut self,
+        params: &Create,
+        content: &Content,
+    ) -> Result<Reserved, CreateError> {
         let mut request = Reserve {
             unit: self.operation.unit.clone(),
             op: self.operation.op.clone(),
@@ -118,7 +122,7 @@ impl Coordinator {
     }
 
     /// Fails if this node's own copy would take the space that it keeps free.
-    pub async fn check_own_copy(&self, params: &Create, content: &Content) -> Result<(), CreateError> {
+    pub(crate) async fn check_own_copy(&self, params: &Create, content: &Content) -> Result<(), CreateError> {
         let Operation { host, op, .. } = &self.operation;
         let bytes = match content {
             Content::Body(_) => params.declared_bytes,
@@ -129,7 +133,7 @@ impl Coordinator {
 
     /// Handles a package that is READY already, or whose `stuck_removal` has this record. Equal content succeeds, and restores
     /// lost copies. Other content is an error.
-    pub async fn accept_existing(
+    pub(crate) async fn accept_existing(
         &self,
         policy: Policy,
         content: Content,
@@ -160,7 +164,7 @@ impl Coordinator {
     }
 
     /// Moves the staged files into this node's directory of the package.
-    pub async fn publish_own_copy(&self, files: Sealed) -> Result<(), CreateError> {
+    pub(crate) async fn publish_own_copy(&self, files: Sealed) -> Result<(), CreateError> {
         let (host, unit) = (&self.operation.host, self.operation.unit.clone());
         dispose_other(host, &unit, &self.operation.op).await.map_err(|error| self.disk_error(&error))?;
         let published = host.on_disk(move |_| files.publish(&unit.name, &unit.version)).await;
@@ -170,7 +174,7 @@ impl Coordinator {
     }
 
     /// Records this node's copy as PRESENT.
-    pub async fn report_own_copy(&self, manifest: &Manifest) -> Result<(), CreateError> {
+    pub(crate) async fn report_own_copy(&self, manifest: &Manifest) -> Result<(), CreateError> {
         let Operation { unit, op, .. } = &self.operation;
         let report = CopyReport { unit: unit.clone(), op: op.clone(), me: self.me.clone(), for_job: None };
         let planner = |view: &View| present(view, &report, manifest.total_bytes());
@@ -179,7 +183,7 @@ impl Coordinator {
     }
 
     /// Ends a create that has reserved its name, and counts it in the metrics. Returns the status of a package that became READY.
-    pub async fn finish_or_roll_back(
+    pub(crate) async fn finish_or_roll_back(
         &self,
         outcome: Result<(), CreateError>,
     ) -> Result<PackageStatus, CreateError> {
@@ -230,7 +234,7 @@ impl Coordinator {
         }
     }
 
-    pub fn disk_error(&self, error: &StoreError) -> CreateError {
+    pub(crate) fn disk_error(&self, error: &StoreError) -> CreateError {
         CreateError::of_disk(&self.me.node, error)
     }
 }

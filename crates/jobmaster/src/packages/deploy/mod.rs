@@ -25,7 +25,7 @@ use records::record::PackageRef;
 
 use self::coordinator::Coordinator;
 use self::request::Content;
-pub use self::request::{Create, Listed};
+pub(crate) use self::request::{Create, Listed};
 pub(crate) use self::request::{create_from_form, create_from_list};
 use crate::packages::copy::{CopyError, EnsureError};
 use crate::packages::reinstate::stuck_removal;
@@ -105,7 +105,7 @@ async fn create(
 }
 
 /// Finishes a create whose coordinator is lost, from step 5 of `create`. This node must hold the complete package.
-pub async fn take_over(
+pub(crate) async fn take_over(
     host: &Arc<Host>,
     session: &ActiveSession,
     package: &PackageRef,

@@ -22,7 +22,7 @@ use crate::transfer::upload::MissingFile;
 
 /// A request to create a package.
 #[derive(Debug, Clone)]
-pub struct Create {
+pub(crate) struct Create {
     /// The package's name and version.
     pub unit: UnitId,
     /// Whether it is a named package, an uploaded JAR or a run's private JAR.
@@ -56,7 +56,7 @@ pub(super) struct FileList {
 
 /// The response to a client that has sent a file list.
 #[derive(Debug)]
-pub enum Listed {
+pub(crate) enum Listed {
     /// The package is already READY with the same content.
     Ready(Box<PackageStatus>),
     /// The create is in progress, and the client must send the missing files.

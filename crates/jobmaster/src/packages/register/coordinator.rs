@@ -29,14 +29,14 @@ pub(super) struct Coordinator {
 }
 
 impl Coordinator {
-    pub fn new(host: Arc<Host>, params: Register) -> Result<Self, CreateError> {
+    pub(crate) fn new(host: Arc<Host>, params: Register) -> Result<Self, CreateError> {
         let Some(session) = host.session.borrow().clone() else { return Err(CreateError::NotRegistered) };
         let operation = Operation::new(host, params.unit.clone(), params.timeout);
         Ok(Self { me: session.me, params, operation })
     }
 
     /// Reserves the package's name and version.
-    pub async fn reserve(&mut self, actor: &Actor) -> Result<Reserved, CreateError> {
+    pub(crate) async fn reserve(&mut self, actor: &Actor) -> Result<Reserved, CreateError> {
         let request = Reserve {
             unit: self.operation.unit.clone(),
             op: self.operation.op.clone(),
@@ -56,7 +56,7 @@ impl Coordinator {
     }
 
     /// Waits until every live target has reported its inspection.
-    pub async fn wait_for_inspections(&self) -> Result<Inspections, RegisterError> {
+    pub(crate) async fn wait_for_inspections(&self) -> Result<Inspections, RegisterError> {
         let (unit, op) = (&self.params.unit, &self.operation.op);
         let mut waiting = Vec::new();
         let reported = self.operation.wait_for(|view| {
@@ -76,7 +76,7 @@ impl Coordinator {
     }
 
     /// Returns the manifest that all targets agree on. Each node is asked for its file list only if the digests differ.
-    pub async fn agreed_manifest(&self, reported: &Inspections) -> Result<Manifest, RegisterError> {
+    pub(crate) async fn agreed_manifest(&self, reported: &Inspections) -> Result<Manifest, RegisterError> {
         let digests: BTreeSet<&String> = reported.found.iter().map(|(_, digest)| digest).collect();
         let all_agree = digests.len() == 1 && reported.failed.is_empty();
         let Some(digest) = digests.first().filter(|_| all_agree) else {
@@ -109,7 +109,10 @@ impl Coordinator {
     }
 
     /// If `error` is the failure of nodes to adopt their files, returns the report that names those files.
-    pub async fn find_unusable_files(&self, error: &CreateError) -> Result<Option<Report>, RegisterError> {
+    pub(crate) async fn find_unusable_files(
+        &self,
+        error: &CreateError,
+    ) -> Result<Option<Report>, RegisterError> {
         if !matches!(error, CreateError::Undone(_) | CreateError::Full(_)) {
             return Ok(None);
         }
@@ -166,7 +169,7 @@ impl Coordinator {
     }
 
     /// Returns the status of the READY package, with a row for each node.
-    pub async fn status(&self) -> Result<Registered, RegisterError> {
+    pub(crate) async fn status(&self) -> Result<Registered, RegisterError> {
         let status = self.operation.status().await?;
         let rows = status.nodes.iter().map(|copy| {
             let state = if copy.status == "PRESENT" { "OK" } else { copy.status };

@@ -27,7 +27,7 @@ use crate::transfer::error::{CreateError, reason_of};
 
 /// A request to register files on the nodes as a package.
 #[derive(Debug, Clone)]
-pub struct Register {
+pub(crate) struct Register {
     /// The package's name and version.
     pub unit: UnitId,
     /// The directory to copy from on each node; `None` = the files are in the package's own directory.
@@ -42,7 +42,7 @@ pub struct Register {
 
 /// The result of a successful registration.
 #[derive(Debug, Clone)]
-pub struct Registered {
+pub(crate) struct Registered {
     /// The package's status in the store.
     pub status: PackageStatus,
     /// The state of each node's copy.
@@ -51,7 +51,7 @@ pub struct Registered {
 
 /// Why a registration failed.
 #[derive(Debug)]
-pub enum RegisterError {
+pub(crate) enum RegisterError {
     /// A failure that a create can have too.
     Create(CreateError),
     /// The files on the nodes are missing, unusable or different.

@@ -6,13 +6,13 @@ use icp_store::{Digest, Finding, Manifest};
 use serde::Serialize;
 
 /// Maximum rows in one response. The rest are only counted.
-pub const MAX_ROWS: usize = 2000;
+pub(crate) const MAX_ROWS: usize = 2000;
 /// The file name of a row that refers to the whole directory.
-pub const WHOLE: &str = "*";
+pub(crate) const WHOLE: &str = "*";
 
 /// The state of one file on one node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub struct Row {
+pub(crate) struct Row {
     /// The node's name.
     pub node: String,
     /// Path in the package, or [`WHOLE`].
@@ -23,14 +23,14 @@ pub struct Row {
 
 impl Row {
     /// A row about the whole directory of a node.
-    pub fn whole(node: &str, state: &str) -> Self {
+    pub(crate) fn whole(node: &str, state: &str) -> Self {
         Self { node: node.into(), file: WHOLE.into(), state: state.into() }
     }
 }
 
 /// Explains why the files on the nodes cannot be registered.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Report {
+pub(crate) struct Report {
     /// The kind of failure, which determines the HTTP status.
     pub blame: FailureKind,
     /// The error message.
@@ -43,7 +43,7 @@ pub struct Report {
 
 /// The kind of failure in a [`Report`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FailureKind {
+pub(crate) enum FailureKind {
     /// No node has a file.
     NothingThere,
     /// No node may register from that directory.
@@ -62,10 +62,10 @@ impl Report {
 }
 
 /// What each live target found, by node.
-pub type Findings = BTreeMap<String, Finding>;
+pub(crate) type Findings = BTreeMap<String, Finding>;
 
 /// Returns the manifest if all nodes have the same one, and it has the digest `expect` if that is given.
-pub fn compare(findings: &Findings, expect: Option<&Digest>) -> Result<Manifest, Report> {
+pub(crate) fn compare(findings: &Findings, expect: Option<&Digest>) -> Result<Manifest, Report> {
     let mut files: BTreeMap<&str, (&Manifest, Digest)> = BTreeMap::new();
     let mut rejected: Vec<(&str, &str, Option<&str>, &str)> = Vec::new();
     for (node, finding) in findings {
@@ -115,7 +115,7 @@ pub fn compare(findings: &Findings, expect: Option<&Digest>) -> Result<Manifest,
 }
 
 /// Builds the report for nodes that all have the same files, but not the expected ones.
-pub fn unexpected(nodes: &[&String], found: &str, expect: &Digest) -> Report {
+pub(crate) fn unexpected(nodes: &[&String], found: &str, expect: &Digest) -> Report {
     let rows = nodes.iter().map(|node| Row::whole(node, "DIFFERENT")).collect();
     let text = format!("no node has the expected digest {expect}; all of them have {found}");
     Report::new(FailureKind::NotEqual, text, rows)

@@ -28,7 +28,7 @@ use crate::state::inspections::InspectionResult;
 
 /// Returns true if this node must run a step of the registration. `reported` is the state of this incarnation's copy
 /// record, and whether it has a digest.
-pub fn is_due(unit: &Unit, reported: Option<(CopyState, bool)>) -> bool {
+pub(crate) fn is_due(unit: &Unit, reported: Option<(CopyState, bool)>) -> bool {
     match reported {
         None => true,
         Some((CopyState::Fetching, inspected)) => !inspected || unit.manifest.is_some(),
@@ -37,7 +37,7 @@ pub fn is_due(unit: &Unit, reported: Option<(CopyState, bool)>) -> bool {
 }
 
 /// Runs this node's next step of a registration, if one is due.
-pub async fn take_part(
+pub(crate) async fn take_part(
     host: &Host,
     session: &ActiveSession,
     package: &PackageRef,
@@ -106,7 +106,7 @@ pub(crate) async fn inspect(
 }
 
 /// Returns the directories of `icp.register-from`.
-pub fn register_roots(host: &Host) -> Vec<PathBuf> {
+pub(crate) fn register_roots(host: &Host) -> Vec<PathBuf> {
     host.options.host.register_from.iter().map(PathBuf::from).collect()
 }
 
@@ -160,7 +160,7 @@ async fn report_failure(
 }
 
 /// Records on disk that the package was READY, so that its registered files now belong to it.
-pub async fn confirm(host: &Host, package: &PackageRef) -> Result<(), EnsureError> {
+pub(crate) async fn confirm(host: &Host, package: &PackageRef) -> Result<(), EnsureError> {
     let lock = host.turns.of(&package.op);
     let _guard = lock.lock().await;
     let PackageRef { unit, op } = package.clone();
@@ -171,7 +171,7 @@ pub async fn confirm(host: &Host, package: &PackageRef) -> Result<(), EnsureErro
 /// Adopts the files in the package's directory on a target that was offline during the registration, if they match the
 /// manifest. Files that differ are neither replaced nor deleted. Returns `None` if the package must be fetched instead:
 /// there are no files, or this node was not a target of an in-place registration.
-pub async fn adopt_late(host: &Host, unit: &UnitId, found: &Unit) -> Result<Option<u64>, CopyError> {
+pub(crate) async fn adopt_late(host: &Host, unit: &UnitId, found: &Unit) -> Result<Option<u64>, CopyError> {
     let concerned = found.origin == UnitOrigin::Register
         && found.from.is_none()
         && found.targets.contains(&host.options.name)

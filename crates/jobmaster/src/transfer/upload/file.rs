@@ -18,7 +18,7 @@ const CHUNKS_IN_FLIGHT: usize = 8;
 
 /// Why an uploaded file was rejected.
 #[derive(Debug, Error)]
-pub enum UploadError {
+pub(crate) enum UploadError {
     /// The package has no such file.
     #[error("the package has no file with hash {0}")]
     NotListed(Digest),
@@ -74,7 +74,7 @@ impl Upload {
 
     /// Receives a file from `offset` on, and returns the number of bytes stored. If that is the file's size, its hash
     /// has been verified. A disk error fails the whole create.
-    pub async fn receive(
+    pub(crate) async fn receive(
         &self,
         node: &str,
         digest: Digest,

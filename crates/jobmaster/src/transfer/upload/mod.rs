@@ -23,19 +23,19 @@ use crate::blocking::blocking;
 use crate::config::limits::UPLOAD_ABANDONED;
 use crate::transfer::error::CreateError;
 
-pub use rest_model::MissingFile;
+pub(crate) use rest_model::MissingFile;
 
-pub use self::file::UploadError;
+pub(crate) use self::file::UploadError;
 
 /// Uploads that this node coordinates, by operation.
 #[derive(Debug, Default)]
-pub struct Uploads {
+pub(crate) struct Uploads {
     in_progress: Mutex<HashMap<String, Arc<Upload>>>,
 }
 
 impl Uploads {
     /// Returns the upload of an operation, if it is in progress on this node.
-    pub fn get(&self, op: &str) -> Option<Arc<Upload>> {
+    pub(crate) fn get(&self, op: &str) -> Option<Arc<Upload>> {
         self.in_progress.lock().get(op).cloned()
     }
 
@@ -55,7 +55,7 @@ pub(crate) type Holders = BTreeMap<Digest, Vec<String>>;
 
 /// The staged files and the progress of one resumable upload.
 #[derive(Debug)]
-pub struct Upload {
+pub(crate) struct Upload {
     op: String,
     manifest: Manifest,
     /// The hashes that the client need not send if a node has them.
@@ -113,7 +113,7 @@ impl Upload {
     }
 
     /// Returns the files that the client must still send.
-    pub fn missing(&self) -> Vec<MissingFile> {
+    pub(crate) fn missing(&self) -> Vec<MissingFile> {
         let state = self.state.lock();
         let sent = state.wanted.iter().filter(|(digest, _)| !state.from_nodes.contains(digest));
         sent.map(|(digest, size)| MissingFile {

@@ -13,7 +13,7 @@ use records::runs::{Admission, admit_run};
 use records::{Failure, JobId, Scope, TriggerId, TxnBuilder, UnitId, commit};
 
 /// Registers a dispatcher that has no process, and marks the indexes as complete.
-pub async fn register_dispatcher(kv: &dyn Kv, lease: LeaseId) -> Result<NodeRef, Failure> {
+pub(crate) async fn register_dispatcher(kv: &dyn Kv, lease: LeaseId) -> Result<NodeRef, Failure> {
     let status = TxnBuilder::new().put(&IndexStatusKey::current(), &IndexStatus::default()).returning(());
     kv.txn(status.txn().clone()).await?;
     let node = Node {
@@ -27,7 +27,7 @@ pub async fn register_dispatcher(kv: &dyn Kv, lease: LeaseId) -> Result<NodeRef,
 }
 
 /// Returns the record of a jobmaster node that has no process and no slots. `boot` identifies one start of a node.
-pub fn server_record(boot: &str, node_address: Option<String>) -> Node {
+pub(crate) fn server_record(boot: &str, node_address: Option<String>) -> Node {
     Node {
         roles: vec![Role::Jobmaster],
         rest_address: None,
@@ -47,7 +47,7 @@ pub fn server_record(boot: &str, node_address: Option<String>) -> Node {
 }
 
 /// Registers `node` under `name`, attached to `lease`.
-pub async fn register_record(
+pub(crate) async fn register_record(
     kv: &dyn Kv,
     name: &str,
     node: Node,
@@ -58,7 +58,7 @@ pub async fn register_record(
 }
 
 /// Submits a job under a new, random trigger id.
-pub async fn admit(
+pub(crate) async fn admit(
     kv: &dyn Kv,
     dispatcher: &NodeRef,
     lease: LeaseId,
@@ -68,7 +68,7 @@ pub async fn admit(
 }
 
 /// Like [`admit`], but lets `change` modify the request first.
-pub async fn admit_with(
+pub(crate) async fn admit_with(
     kv: &dyn Kv,
     dispatcher: &NodeRef,
     lease: LeaseId,
@@ -87,20 +87,20 @@ pub async fn admit_with(
     Ok(job)
 }
 
-pub async fn cancel(kv: &dyn Kv, id: &JobId) -> Result<(), Failure> {
+pub(crate) async fn cancel(kv: &dyn Kv, id: &JobId) -> Result<(), Failure> {
     let intent = Cancel { job: id.clone(), reason: "cancel".into(), retention: 0, now_ms: 0 };
     let scope = Scope::default().and_job(id);
     commit(kv, &scope, |view| request_cancel(view, &intent)).await.map(drop)
 }
 
 /// Requests a removal that waits for the jobs that use the package.
-pub async fn remove(kv: &dyn Kv, unit: &UnitId) -> Result<(), Failure> {
+pub(crate) async fn remove(kv: &dyn Kv, unit: &UnitId) -> Result<(), Failure> {
     let intent = removal_of(unit);
     commit(kv, &Scope::package(unit), |view| remove_safely(view, &intent)).await.map(drop)
 }
 
 /// Requests a removal that fails the jobs that use the package.
-pub async fn force_remove(kv: &dyn Kv, unit: &UnitId) -> Result<(), Failure> {
+pub(crate) async fn force_remove(kv: &dyn Kv, unit: &UnitId) -> Result<(), Failure> {
     let intent = removal_of(unit);
     commit(kv, &Scope::package(unit), |view| force_remove_as(view, &intent, &Actor::ANONYMOUS))
         .await
@@ -112,7 +112,7 @@ fn removal_of(unit: &UnitId) -> Remove {
 }
 
 /// Returns the spec of a job that runs `class` from the package's `app.jar`, and restarts only if its process is lost.
-pub fn spec(program: &PackageRef, class: &str, args: &[&str]) -> JobSpec {
+pub(crate) fn spec(program: &PackageRef, class: &str, args: &[&str]) -> JobSpec {
     JobSpec {
         engine: Default::default(),
         name: class.into(),

@@ -11,13 +11,13 @@ use records::{UnitId, View, nodes};
 use super::points::Operation::{self, Register, RegisterUnequal};
 
 /// The time limit of every wait.
-pub const TIMEOUT: Duration = Duration::from_secs(120);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 /// The path and the content of each file of the package.
-pub const FILES: [(&str, &str); 2] = [("app.jar", "not read"), ("lib/dep.jar", "dep")];
+pub(crate) const FILES: [(&str, &str); 2] = [("app.jar", "not read"), ("lib/dep.jar", "dep")];
 
 /// A node's files.
 #[derive(Clone, Copy)]
-pub struct Disk<'a> {
+pub(crate) struct Disk<'a> {
     /// The node's name.
     pub node: &'a str,
     /// The node's work directory.
@@ -26,12 +26,12 @@ pub struct Disk<'a> {
 
 impl Disk<'_> {
     /// Returns the directory of the node's copy of the package.
-    pub fn root(&self, unit: &UnitId) -> PathBuf {
+    pub(crate) fn root(&self, unit: &UnitId) -> PathBuf {
         self.work_dir.join("icp").join(&unit.name).join(&unit.version)
     }
 
     /// Writes files into the package's directory, as an operator does before a register.
-    pub fn write_files(&self, unit: &UnitId, files: &[(&str, &str)]) {
+    pub(crate) fn write_files(&self, unit: &UnitId, files: &[(&str, &str)]) {
         for (path, bytes) in files {
             let path = self.root(unit).join(path);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -42,7 +42,7 @@ impl Disk<'_> {
     /// Lists what operations have left behind: staged files, trash, and the descriptors of unconfirmed registers.
     ///
     /// A node keeps one descriptor file for each package. A count other than `expected_packages` is listed too.
-    pub fn leftovers(&self, expected_packages: usize) -> Vec<String> {
+    pub(crate) fn leftovers(&self, expected_packages: usize) -> Vec<String> {
         let store = self.work_dir.join("icp-store");
         let list =
             |dir: &str| fs::read_dir(store.join(dir)).into_iter().flatten().flatten().map(|e| e.path());
@@ -59,14 +59,14 @@ impl Disk<'_> {
     }
 
     /// Lists all files in the work directory.
-    pub fn files(&self) -> Vec<String> {
+    pub(crate) fn files(&self) -> Vec<String> {
         tree(self.work_dir)
     }
 }
 
 /// Returns true if the package is READY, and each node has a complete copy that its current incarnation has reported as
 /// PRESENT.
-pub fn is_everywhere(view: &View, app: &UnitId, disks: &[Disk<'_>; 2]) -> bool {
+pub(crate) fn is_everywhere(view: &View, app: &UnitId, disks: &[Disk<'_>; 2]) -> bool {
     let Some(found) = view.get(&UnitKey::new(app)).unwrap() else { return false };
     let has_copy = |disk: &Disk<'_>| {
         let copy = view.get(&CopyKey::new(app, &disk.node.to_owned())).unwrap();
@@ -86,7 +86,7 @@ pub fn is_everywhere(view: &View, app: &UnitId, disks: &[Disk<'_>; 2]) -> bool {
 
 /// Returns true if no package has a record in the store or a file on a disk. The files that a user provided for a
 /// register must still exist. `view` must cover the whole store.
-pub fn is_nowhere(view: &View, operation: Operation, disks: &[Disk<'_>; 2]) -> bool {
+pub(crate) fn is_nowhere(view: &View, operation: Operation, disks: &[Disk<'_>; 2]) -> bool {
     let is_clean = |disk: &Disk<'_>| {
         let files = tree(&disk.work_dir.join("icp"));
         let has_expected_files = match operation {
@@ -101,17 +101,17 @@ pub fn is_nowhere(view: &View, operation: Operation, disks: &[Disk<'_>; 2]) -> b
 }
 
 /// Counts the records of packages. It skips each node's last change notice, which lasts as long as the node.
-pub fn records_left(view: &View) -> usize {
+pub(crate) fn records_left(view: &View) -> usize {
     view.snapshot().scan(b"/icp/").filter(|kv| records::packages::noticed_package(kv).is_none()).count()
 }
 
 /// Returns true if no operation is in progress: the package is READY or has no record.
-pub fn is_settled(view: &View, app: &UnitId) -> bool {
+pub(crate) fn is_settled(view: &View, app: &UnitId) -> bool {
     view.get(&UnitKey::new(app)).unwrap().is_none_or(|found| found.state == UnitState::Ready)
 }
 
 /// Lists all records and files, for a failure message.
-pub fn describe_state(view: &View, disks: &[Disk<'_>; 2]) -> String {
+pub(crate) fn describe_state(view: &View, disks: &[Disk<'_>; 2]) -> String {
     let keys: Vec<String> =
         view.snapshot().iter().map(|kv| format!("{:?} = {:?}", kv.key, kv.value)).collect();
     let disks = disks.map(|disk| disk.files());
@@ -119,7 +119,7 @@ pub fn describe_state(view: &View, disks: &[Disk<'_>; 2]) -> String {
 }
 
 /// Lists all files below a directory.
-pub fn tree(path: &Path) -> Vec<String> {
+pub(crate) fn tree(path: &Path) -> Vec<String> {
     let mut found = Vec::new();
     for entry in fs::read_dir(path).into_iter().flatten().flatten() {
         let path = entry.path();

@@ -12,7 +12,7 @@ use super::checks::{FILES, TIMEOUT};
 
 /// The node that receives a request.
 #[derive(Clone)]
-pub struct Target {
+pub(crate) struct Target {
     pub transport: Transport,
     /// HOST:PORT of the node's API.
     pub address: String,
@@ -30,7 +30,7 @@ impl Target {
 }
 
 /// Creates the package on `nodes`. Returns the response's status, or `None` if the request failed.
-pub async fn create_on(unit: UnitId, node: Target, nodes: &str) -> Option<u16> {
+pub(crate) async fn create_on(unit: UnitId, node: Target, nodes: &str) -> Option<u16> {
     let files = FILES.map(|(path, text)| (path, text.as_bytes()));
     let url = format!("{}?nodes={nodes}", node.url(&unit, ""));
     let sent = put_form(&node.client(), &url, &files, TIMEOUT).await;
@@ -38,13 +38,13 @@ pub async fn create_on(unit: UnitId, node: Target, nodes: &str) -> Option<u16> {
 }
 
 /// Creates the package on all live nodes.
-pub async fn create(unit: UnitId, node: Target) -> Option<u16> {
+pub(crate) async fn create(unit: UnitId, node: Target) -> Option<u16> {
     create_on(unit, node, "all").await
 }
 
 /// Creates the package in two phases: posts the list of files, and then uploads each file. It never retries, and
 /// returns `None` as soon as a request fails.
-pub async fn create_listed(app: UnitId, node: Target) -> Option<()> {
+pub(crate) async fn create_listed(app: UnitId, node: Target) -> Option<()> {
     let files: Vec<_> = FILES
         .iter()
         .map(|(path, bytes)| json!({ "path": path, "size": bytes.len(), "blake3": Digest::of(bytes.as_bytes()) }))
@@ -62,13 +62,13 @@ pub async fn create_listed(app: UnitId, node: Target) -> Option<()> {
 }
 
 /// Posts to one of the package's routes. Returns the response's status, or `None` if the request failed.
-pub async fn post(unit: UnitId, node: Target, route: &str) -> Option<u16> {
+pub(crate) async fn post(unit: UnitId, node: Target, route: &str) -> Option<u16> {
     let sent = node.client().post(node.url(&unit, route)).timeout(TIMEOUT).send().await;
     sent.ok().map(|response| response.status().as_u16())
 }
 
 /// Creates the package, and retries while the node or the store is unavailable.
-pub async fn create_again(unit: &UnitId, node: &Target) -> Result<(), String> {
+pub(crate) async fn create_again(unit: &UnitId, node: &Target) -> Result<(), String> {
     let retries = async {
         loop {
             match create(unit.clone(), node.clone()).await {
@@ -82,7 +82,7 @@ pub async fn create_again(unit: &UnitId, node: &Target) -> Result<(), String> {
 }
 
 /// Uploads a package to a node as a form, with each file's path and content. Returns the response's status and body.
-pub async fn put_form(
+pub(crate) async fn put_form(
     client: &reqwest::Client,
     url: &str,
     files: &[(&str, &[u8])],

@@ -16,7 +16,7 @@ use super::trap::Step::{
 use super::trap::When::{self, After, Before};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Operation {
+pub(crate) enum Operation {
     /// The client uploads all files in one request.
     Create,
     /// The client posts the list of files, and then uploads the files that no node has.
@@ -34,7 +34,7 @@ pub enum Operation {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Process {
+pub(crate) enum Process {
     /// The node that coordinates the operation. In an `OnDemand` fetch, it is the source.
     Coordinator,
     /// The other node, which holds or receives a copy of the package.
@@ -45,7 +45,7 @@ pub enum Process {
 
 /// The expected state of the package after the crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outcome {
+pub(crate) enum Outcome {
     /// READY, with a complete copy on both nodes.
     Everywhere,
     /// Rolled back or removed on both nodes.
@@ -55,7 +55,7 @@ pub enum Outcome {
 }
 
 /// (operation, paused node, step, `Before` or `After` the step's write, victim, expected outcome)
-pub type Point = (Operation, Process, Step, When, Process, Outcome);
+pub(crate) type Point = (Operation, Process, Step, When, Process, Outcome);
 
 /// The node that pauses, and the step at which it pauses.
 struct Pause(Process, Step);
@@ -84,7 +84,7 @@ const fn around(
 }
 
 /// Returns all crash points.
-pub fn points() -> Vec<Point> {
+pub(crate) fn points() -> Vec<Point> {
     let ready = Expect { before: Everywhere, after: Everywhere };
     let undone = Expect { before: Undone, after: Undone };
     let undone_then_either = Expect { before: Undone, after: Either };
@@ -169,7 +169,7 @@ pub fn points() -> Vec<Point> {
 }
 
 /// Returns the points whose description contains `$CRASH_POINT`, or all points if the variable is not set.
-pub fn chosen() -> Vec<Point> {
+pub(crate) fn chosen() -> Vec<Point> {
     let filter = std::env::var("CRASH_POINT").unwrap_or_default();
     points().into_iter().filter(|point| format!("{point:?}").contains(&filter)).collect()
 }

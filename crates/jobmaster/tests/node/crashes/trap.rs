@@ -22,7 +22,7 @@ const NOT_FOUND: i32 = 5;
 
 /// The steps of a package's life (docs/design/packages.md), each identified by its transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Step {
+pub(crate) enum Step {
     /// The coordinator creates the package's record, in state CREATING.
     Reserve,
     /// The coordinator has the files, and publishes their manifest.
@@ -47,14 +47,14 @@ pub enum Step {
 
 /// Whether the trap triggers before or after the store applies the write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum When {
+pub(crate) enum When {
     Before,
     After,
 }
 
 /// What the trap does to the node that reaches the step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TrapAction {
+pub(crate) enum TrapAction {
     /// The node pauses until it is resumed.
     Pause,
     /// The node pauses and then loses the response, as if the leader had died. Its next `failed_calls` calls fail.
@@ -62,13 +62,13 @@ pub enum TrapAction {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub struct Trap {
+pub(crate) struct Trap {
     pub step: Step,
     pub when: When,
     pub action: TrapAction,
 }
 
-pub struct TrapKv {
+pub(crate) struct TrapKv {
     inner: Arc<dyn Kv>,
     trap: Mutex<Option<Trap>>,
     /// The number of calls that will still fail.
@@ -116,7 +116,7 @@ fn step_of(txn: &Txn) -> Option<Step> {
 }
 
 impl TrapKv {
-    pub fn new(inner: Arc<dyn Kv>) -> Self {
+    pub(crate) fn new(inner: Arc<dyn Kv>) -> Self {
         Self {
             inner,
             trap: Mutex::default(),
@@ -127,22 +127,22 @@ impl TrapKv {
         }
     }
 
-    pub fn set(&self, trap: Trap) {
+    pub(crate) fn set(&self, trap: Trap) {
         *self.trap.lock() = Some(trap);
     }
 
     /// Waits until the node has reached the trap.
-    pub async fn triggered(&self) {
+    pub(crate) async fn triggered(&self) {
         self.triggered.notified().await;
     }
 
     /// Resumes the paused node.
-    pub fn resume(&self) {
+    pub(crate) fn resume(&self) {
         self.resume.notify_one();
     }
 
     /// Makes all later calls fail, so that a killed node's remaining tasks cannot write to the store.
-    pub fn die(&self) {
+    pub(crate) fn die(&self) {
         self.dead.store(true, Ordering::SeqCst);
     }
 

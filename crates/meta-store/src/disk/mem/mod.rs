@@ -56,7 +56,8 @@ impl MemDisk {
     }
 
     /// Creates an empty disk with the given faults.
-    pub fn with_faults(faults: MemDiskFaults) -> Self {
+    #[cfg(test)]
+    pub(crate) fn with_faults(faults: MemDiskFaults) -> Self {
         let disk = Self::new();
         disk.set_faults(faults);
         disk

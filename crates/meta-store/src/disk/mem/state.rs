@@ -62,7 +62,7 @@ pub(super) fn power_is_off() -> io::Error {
 }
 
 impl NameChange {
-    pub fn apply(&self, names: &mut BTreeMap<PathBuf, u64>) {
+    pub(crate) fn apply(&self, names: &mut BTreeMap<PathBuf, u64>) {
         match self {
             NameChange::Link(path, inode) => {
                 names.insert(path.clone(), *inode);
@@ -79,7 +79,7 @@ impl NameChange {
         }
     }
 
-    pub fn is_in(&self, dir: &Path) -> bool {
+    pub(crate) fn is_in(&self, dir: &Path) -> bool {
         match self {
             NameChange::Link(path, _) | NameChange::Unlink(path) | NameChange::Rename(_, path, _) => {
                 path.parent() == Some(dir)
@@ -89,7 +89,7 @@ impl NameChange {
 }
 
 impl Inode {
-    pub fn write(&mut self, offset: usize, bytes: &[u8]) {
+    pub(crate) fn write(&mut self, offset: usize, bytes: &[u8]) {
         overwrite(&mut self.now, offset, bytes);
         self.unsynced.push((offset, bytes.to_vec()));
     }
@@ -127,7 +127,7 @@ pub(super) fn overwrite(content: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
 
 impl State {
     /// Returns the state after a power failure: everything durable, and the unsynced changes that `seed` selects.
-    pub fn after_crash(&self, seed: u64) -> State {
+    pub(crate) fn after_crash(&self, seed: u64) -> State {
         let mut rng = SplitMix64(seed);
         let style = rng.next() % 4;
         let mut names = self.durable_names.clone();
@@ -150,14 +150,14 @@ impl State {
         after
     }
 
-    pub fn new_inode(&mut self) -> u64 {
+    pub(crate) fn new_inode(&mut self) -> u64 {
         let inode = self.next_inode;
         self.next_inode += 1;
         self.inodes.insert(inode, Inode::default());
         inode
     }
 
-    pub fn add_dir(&mut self, mut dir: Option<&Path>) {
+    pub(crate) fn add_dir(&mut self, mut dir: Option<&Path>) {
         while let Some(d) = dir {
             self.dirs.insert(d.to_owned());
             dir = d.parent();
@@ -165,7 +165,7 @@ impl State {
     }
 
     /// Counts an operation. Returns `Ok(true)` if the power fails during it.
-    pub fn begin_operation(&mut self) -> io::Result<bool> {
+    pub(crate) fn begin_operation(&mut self) -> io::Result<bool> {
         if self.powered_off {
             self.injected_failures += 1;
             return Err(power_is_off());
@@ -178,7 +178,7 @@ impl State {
     }
 
     /// Counts a sync, and fails it if a fault says so. Returns `Ok(false)` if it must report success without effect.
-    pub fn begin_sync(&mut self) -> io::Result<bool> {
+    pub(crate) fn begin_sync(&mut self) -> io::Result<bool> {
         if self.begin_operation()? {
             return Err(power_is_off());
         }
@@ -194,11 +194,11 @@ impl State {
         }
     }
 
-    pub fn used_bytes(&self) -> u64 {
+    pub(crate) fn used_bytes(&self) -> u64 {
         self.names.values().map(|inode| self.inodes[inode].now.len() as u64).sum()
     }
 
-    pub fn check_capacity(&mut self, inode: u64, len: usize) -> io::Result<()> {
+    pub(crate) fn check_capacity(&mut self, inode: u64, len: usize) -> io::Result<()> {
         let Some(capacity) = self.faults.capacity_bytes else { return Ok(()) };
         let grows = len.saturating_sub(self.inodes[&inode].now.len()) as u64;
         if grows > 0 && self.used_bytes() + grows > capacity {

@@ -23,7 +23,7 @@ pub(super) struct BlockIndex(Vec<u32>);
 
 impl BlockIndex {
     /// Decodes an index. Returns `None` if it is invalid or does not have exactly `blocks` entries.
-    pub fn decode(bytes: &[u8], blocks: u64) -> Option<Self> {
+    pub(crate) fn decode(bytes: &[u8], blocks: u64) -> Option<Self> {
         let gaps: Vec<u32> = codec::decode(INDEX_VERSION, bytes).ok()?;
         (gaps.len() as u64 == blocks).then_some(Self(gaps))
     }
@@ -39,7 +39,7 @@ pub(super) struct IndexedBlocks {
 }
 
 impl IndexedBlocks {
-    pub fn open(database: &Path, index: BlockIndex, totals: Totals) -> io::Result<Self> {
+    pub(crate) fn open(database: &Path, index: BlockIndex, totals: Totals) -> io::Result<Self> {
         let path = database.join(DATA);
         let file = BufReader::with_capacity(READ_BYTES, File::open(&path)?);
         Ok(Self { file, path, gaps: index.0.into_iter(), totals, number: 0 })

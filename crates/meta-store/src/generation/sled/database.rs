@@ -51,12 +51,12 @@ pub(super) struct BlockWriter {
 }
 
 impl BlockWriter {
-    pub fn create(path: &Path) -> Result<Self, GenerationError> {
+    pub(crate) fn create(path: &Path) -> Result<Self, GenerationError> {
         let db = guarded(path, || config(path).create_new(true).open())?;
         Ok(Self { path: path.to_owned(), db: Some(db), blocks: 0, keys: 0 })
     }
 
-    pub fn block(&mut self, number: u64, block: Vec<u8>) -> Result<(), GenerationError> {
+    pub(crate) fn block(&mut self, number: u64, block: Vec<u8>) -> Result<(), GenerationError> {
         let Some(db) = &self.db else { return Ok(()) };
         self.blocks = number + 1;
         let keys = self.keys..number + 1 + LEAF_KEYS;
@@ -71,7 +71,7 @@ impl BlockWriter {
     }
 
     /// Removes the keys that received no block, and closes the database.
-    pub fn close(&mut self) -> Result<(), GenerationError> {
+    pub(crate) fn close(&mut self) -> Result<(), GenerationError> {
         let Some(db) = self.db.take() else { return Ok(()) };
         let unused = self.blocks..self.keys;
         guarded(&self.path, || {
@@ -113,7 +113,7 @@ pub(super) struct SledBlocks {
 }
 
 impl SledBlocks {
-    pub fn open(database: &Path, copy: Option<Scratch>) -> Result<Self, GenerationError> {
+    pub(crate) fn open(database: &Path, copy: Option<Scratch>) -> Result<Self, GenerationError> {
         guarded(database, || {
             let db = config(database).open()?;
             Ok(Self { db: Some(db), next: 0, path: database.to_owned(), _copy: copy })

@@ -24,7 +24,7 @@ const ROLLBACK_WAIT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Aborts the operation `op`, and returns a sentence about the result.
-pub async fn abort(client: Client<'_>, dispatchers: &Dispatchers, unit: &UnitId, op: &str) -> String {
+pub(crate) async fn abort(client: Client<'_>, dispatchers: &Dispatchers, unit: &UnitId, op: &str) -> String {
     let path = format!("{}?mode=abort&op={}", path_of(unit), encode_value(op));
     match dispatchers.simple(Method::DELETE, &path, client.timeout()).await.map(drop) {
         Err(failure) if failure.code == CONFLICT => return format!("{unit} had already been created"),
@@ -45,7 +45,7 @@ pub async fn abort(client: Client<'_>, dispatchers: &Dispatchers, unit: &UnitId,
 }
 
 /// Returns the operation that a request started, if its response has not arrived.
-pub async fn operation_of(client: Client<'_>, request: &str) -> Option<String> {
+pub(crate) async fn operation_of(client: Client<'_>, request: &str) -> Option<String> {
     let key = ReqKey { request: request.to_owned() };
     let read = async || client.load(Scope::default().and_request(request)).await.ok()?.get(&key).ok()?;
     if let Some(found) = read().await {

@@ -21,7 +21,7 @@ const CONCURRENT_NODES: usize = 32;
 const MAX_NAMED: usize = 10;
 
 /// The copies of one package.
-pub struct Copies {
+pub(crate) struct Copies {
     /// CREATING, READY, DEGRADED, LOST, REMOVING or PURGING.
     pub status: &'static str,
     /// Intact copies on live nodes.
@@ -37,7 +37,11 @@ type Drift = BTreeMap<[String; 3], String>;
 
 impl Client<'_> {
     /// Returns the copies of every readable package. Scope: [`records::Scope::packages`].
-    pub async fn copies(self, view: &View, timeout: Duration) -> Result<BTreeMap<UnitId, Copies>, Failure> {
+    pub(crate) async fn copies(
+        self,
+        view: &View,
+        timeout: Duration,
+    ) -> Result<BTreeMap<UnitId, Copies>, Failure> {
         let mut packages = packages(view)?;
         self.check_disks(&mut packages, timeout).await;
         packages.iter().map(|it| Ok((UnitId::new(&it.name, &it.version)?, count(it)))).collect()

@@ -30,7 +30,7 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(45);
 const MIN_VERIFIED_BYTES_PER_SECOND: u64 = 16 << 20;
 
 /// A request to deploy local files as a package.
-pub struct Deployment {
+pub(crate) struct Deployment {
     /// The package to create.
     pub unit: UnitId,
     /// The local files and empty directories.
@@ -50,7 +50,7 @@ pub struct Deployment {
 /// The result of a deployment.
 #[derive(Serialize)]
 #[serde(untagged)]
-pub enum Deployed {
+pub(crate) enum Deployed {
     Complete(Box<PackageStatus>),
     /// The coordinator has every file, and the caller does not wait for the other nodes.
     Uploaded {
@@ -61,7 +61,7 @@ pub enum Deployed {
 
 impl Deployed {
     /// Returns the package's status, such as READY.
-    pub fn status(&self) -> &'static str {
+    pub(crate) fn status(&self) -> &'static str {
         match self {
             Self::Complete(package) => package.status,
             Self::Uploaded { status, .. } => status,
@@ -71,7 +71,7 @@ impl Deployed {
 
 impl Deployment {
     /// Deploys the package and returns its status. SIGINT and SIGTERM roll the create back.
-    pub async fn deploy(&self, client: Client<'_>) -> Result<Deployed, Failure> {
+    pub(crate) async fn deploy(&self, client: Client<'_>) -> Result<Deployed, Failure> {
         let mut query = format!("private={}", self.is_private);
         // The default is all nodes, or for a job's local file those that the dispatcher chooses.
         if self.nodes != "all" {

@@ -14,7 +14,7 @@ use crate::client::Client;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Watches the coordinator of one package.
-pub struct CoordinatorWatch<'a> {
+pub(crate) struct CoordinatorWatch<'a> {
     client: Client<'a>,
     unit: &'a UnitId,
     /// The last loss that ended a request. It does not end the next one, which is the reaction to it.
@@ -23,12 +23,12 @@ pub struct CoordinatorWatch<'a> {
 
 impl<'a> CoordinatorWatch<'a> {
     /// Creates a watch that has reported no loss.
-    pub fn new(client: Client<'a>, unit: &'a UnitId) -> Self {
+    pub(crate) fn new(client: Client<'a>, unit: &'a UnitId) -> Self {
         Self { client, unit, reported: None }
     }
 
     /// Runs `request`, or abandons it and returns the coordinator if that node is lost first.
-    pub async fn unless_lost<T>(&mut self, request: impl Future<Output = T>) -> Result<T, NodeRef> {
+    pub(crate) async fn unless_lost<T>(&mut self, request: impl Future<Output = T>) -> Result<T, NodeRef> {
         tokio::select! {
             done = request => Ok(done),
             lost = Box::pin(self.until_lost()) => Err(self.reported.insert(lost).clone()),

@@ -17,7 +17,7 @@ const OWNER_EXECUTE: u32 = 0o100;
 
 /// The content of a package.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Content {
+pub(crate) struct Content {
     /// The regular files.
     pub files: Vec<ListedFile>,
     /// The paths of the empty directories.
@@ -27,12 +27,12 @@ pub struct Content {
 
 impl Content {
     /// True if a file is executable or a directory is empty.
-    pub fn has_modes(&self) -> bool {
+    pub(crate) fn has_modes(&self) -> bool {
         !self.directories.is_empty() || self.files.iter().any(|file| file.executable == Some(true))
     }
 
     /// Returns only the paths and bytes of the files.
-    pub fn without_modes(mut self) -> Self {
+    pub(crate) fn without_modes(mut self) -> Self {
         self.files.iter_mut().for_each(|file| file.executable = None);
         Self { files: self.files, directories: Vec::new() }
     }
@@ -40,7 +40,7 @@ impl Content {
 
 /// A local file of a package, as an archive's list stores it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct ListedFile {
+pub(crate) struct ListedFile {
     /// The path inside the package.
     pub path: String,
     /// The size in bytes.
@@ -56,7 +56,7 @@ pub struct ListedFile {
 }
 
 /// Hashes every file at or below `paths`, and lists the empty directories below them.
-pub async fn read(paths: &[PathBuf]) -> Result<Content, Failure> {
+pub(crate) async fn read(paths: &[PathBuf]) -> Result<Content, Failure> {
     read_without(paths, &[]).await
 }
 

@@ -49,7 +49,7 @@ const FLINK_HOME: &str = "flink-home";
 
 /// An entry of `classpath` or `files`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Input {
+pub(crate) struct Input {
     /// As the user has written it.
     pub text: String,
     /// The local file or directory, unless the text names a package.
@@ -58,7 +58,7 @@ pub struct Input {
 
 impl Input {
     /// Reads an entry of `files`, which is relative to `base`.
-    pub fn of_files(text: &str, base: &Path) -> Result<Self, String> {
+    pub(crate) fn of_files(text: &str, base: &Path) -> Result<Self, String> {
         let path = base.join(text);
         if Path::new(text).file_name().is_none() {
             return Err(format!("{text:?} has no name: list the files or directories in it"));
@@ -71,7 +71,7 @@ impl Input {
     }
 
     /// Returns the directory that an entry of `classpath` names. An entry without a slash is the name of a package.
-    pub fn class_directory(text: &str, base: &Path) -> Option<PathBuf> {
+    pub(crate) fn class_directory(text: &str, base: &Path) -> Option<PathBuf> {
         let path = base.join(text);
         (text.contains('/') && Path::new(text).file_name().is_some() && path.is_dir()).then_some(path)
     }
@@ -97,7 +97,7 @@ fn nested_flink_home(path: &str) -> Option<&str> {
 
 /// The packages of a run's local files, which are not deployed yet.
 #[derive(Default)]
-pub struct RunPackages {
+pub(crate) struct RunPackages {
     files: Vec<LocalFile>,
     owner: FileOwner,
 }
@@ -110,7 +110,7 @@ struct LocalFile {
 
 impl RunPackages {
     /// Names the packages of all entries in `request`. It changes nothing in the cluster. `owner` defaults to the caller.
-    pub async fn read(
+    pub(crate) async fn read(
         client: Client<'_>,
         request: &mut RunRequest,
         class_path: &[Input],
@@ -191,14 +191,14 @@ impl RunPackages {
     }
 
     /// Returns the parameter `to-upload` of a dry run: the packages that do not exist yet.
-    pub fn to_upload(&self) -> Option<String> {
+    pub(crate) fn to_upload(&self) -> Option<String> {
         self.missing()
             .map(|file| file.deployment.unit.to_string())
             .reduce(|list, next| format!("{list},{next}"))
     }
 
     /// Says what a dry run would deploy.
-    pub fn announce(&self) {
+    pub(crate) fn announce(&self) {
         for LocalFile { path, deployment, .. } in self.missing() {
             eprintln!(
                 "{} would be deployed as package {}",
@@ -209,7 +209,7 @@ impl RunPackages {
     }
 
     /// Deploys the files if `check` succeeds, which gets the parameter `to-upload`.
-    pub async fn deploy<T>(
+    pub(crate) async fn deploy<T>(
         &self,
         client: Client<'_>,
         check: impl AsyncFnOnce(Option<String>) -> Result<T, Failure>,
@@ -221,7 +221,7 @@ impl RunPackages {
     }
 
     /// Deploys the files of a request that a dispatcher has checked.
-    pub async fn upload(&self, client: Client<'_>) -> Result<(), Failure> {
+    pub(crate) async fn upload(&self, client: Client<'_>) -> Result<(), Failure> {
         let mut globals = client.globals.clone();
         globals.team.clone_from(&self.owner.team);
         let client = globals.client();
@@ -237,7 +237,7 @@ impl RunPackages {
     }
 
     /// Sends the request that needs the files. If one of them was removed meanwhile, deploys it again and repeats the request.
-    pub async fn send_with_files<T>(
+    pub(crate) async fn send_with_files<T>(
         &self,
         client: Client<'_>,
         send: impl AsyncFn() -> Result<T, Failure>,

@@ -28,8 +28,8 @@ use records::{
 use reqwest::{Method, StatusCode};
 use rest_model::{Checked, NodePackages, Pulled, Removal};
 
-pub use self::local::{Input, RunPackages};
-pub use self::{
+pub(crate) use self::local::{Input, RunPackages};
+pub(crate) use self::{
     copies::Copies,
     deploy::Deployment,
     files::{Content, ListedFile, read as read_files},
@@ -48,14 +48,14 @@ const RESPONSE_GRACE: Duration = Duration::from_secs(10);
 
 impl Client<'_> {
     /// Starts the removal of a package. Returns `None` if the removal has ended before the request was repeated.
-    pub async fn remove_package(self, unit: &UnitId, force: bool) -> Result<Option<Removal>, Failure> {
+    pub(crate) async fn remove_package(self, unit: &UnitId, force: bool) -> Result<Option<Removal>, Failure> {
         let mode = if force { "force" } else { "safe" };
         let response = self.call(Method::DELETE, &format!("{}?mode={mode}", path_of(unit))).await?;
         if response.status().is_success() { parse(response).await.map(Some) } else { Ok(None) }
     }
 
     /// Verifies every copy of a package. With `repair`, the nodes start to replace the damaged ones.
-    pub async fn check_package(
+    pub(crate) async fn check_package(
         self,
         unit: &UnitId,
         repair: bool,
@@ -66,18 +66,23 @@ impl Client<'_> {
     }
 
     /// Makes a node fetch a package, and returns when its copy is intact.
-    pub async fn pull(self, unit: &UnitId, node: &str, timeout: Duration) -> Result<Pulled, Failure> {
+    pub(crate) async fn pull(self, unit: &UnitId, node: &str, timeout: Duration) -> Result<Pulled, Failure> {
         parse(success(self.post(pull_path(unit, node), timeout).await?).await?).await
     }
 
     /// Like [`Self::pull`], but returns false if a job that has just ended still holds the damaged copy.
-    pub async fn try_repair(self, unit: &UnitId, node: &str, timeout: Duration) -> Result<bool, Failure> {
+    pub(crate) async fn try_repair(
+        self,
+        unit: &UnitId,
+        node: &str,
+        timeout: Duration,
+    ) -> Result<bool, Failure> {
         let response = self.post(pull_path(unit, node), timeout).await?;
         Ok(response.status() != StatusCode::SERVICE_UNAVAILABLE && success(response).await.map(|_| true)?)
     }
 
     /// Compares a node's package records with its disk.
-    pub async fn node_packages(self, node: &str) -> Result<NodePackages, Failure> {
+    pub(crate) async fn node_packages(self, node: &str) -> Result<NodePackages, Failure> {
         self.fetch(Method::GET, &node_path(node)).await
     }
 

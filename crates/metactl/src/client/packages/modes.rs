@@ -7,7 +7,11 @@ use super::files::Content;
 use crate::{client::Client, exit::Failure};
 
 /// Returns the file list that creates `unit`.
-pub async fn file_list(client: Client<'_>, unit: &UnitId, content: &Content) -> Result<FileList, Failure> {
+pub(crate) async fn file_list(
+    client: Client<'_>,
+    unit: &UnitId,
+    content: &Content,
+) -> Result<FileList, Failure> {
     if !content.has_modes() {
         return list_of(content, false);
     }

@@ -14,7 +14,7 @@ use crate::exit::{FAILED, Failure};
 
 /// The owner of a job. It has neither a team nor a user in a cluster that is not secured.
 #[derive(Default)]
-pub struct FileOwner {
+pub(crate) struct FileOwner {
     pub(super) team: Option<String>,
     user: Option<String>,
     /// The packages of the local files that the job has now.
@@ -37,7 +37,11 @@ impl FileOwner {
     }
 
     /// Returns the owner of an existing deployment or schedule. `run` has the fields of its description.
-    pub fn of_object(team: Option<String>, user: Option<String>, run: &BTreeMap<String, String>) -> Self {
+    pub(crate) fn of_object(
+        team: Option<String>,
+        user: Option<String>,
+        run: &BTreeMap<String, String>,
+    ) -> Self {
         let lists = ["run.classpath", "run.files"].into_iter().filter_map(|field| run.get(field));
         let names = lists.flat_map(|list| serde_json::from_str::<Vec<String>>(list).unwrap_or_default());
         Self { team, user, current: names.flat_map(|name| name.parse()).filter(is_content_named).collect() }

@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::{exit::Failure, show};
 
 /// The progress reporter of one deployment. It remembers each node's last reported status.
-pub struct Progress {
+pub(crate) struct Progress {
     unit: String,
     line: show::Progress,
     reported: HashMap<String, &'static str>,
@@ -20,7 +20,7 @@ pub struct Progress {
 
 impl Progress {
     /// Creates a reporter that has printed nothing yet.
-    pub fn new(unit: &UnitId) -> Self {
+    pub(crate) fn new(unit: &UnitId) -> Self {
         Self {
             unit: unit.to_string(),
             line: show::Progress::new(),
@@ -31,17 +31,17 @@ impl Progress {
     }
 
     /// Creates a reporter without JSON events, for a deployment that is only a step of another command.
-    pub fn without_events(unit: &UnitId) -> Self {
+    pub(crate) fn without_events(unit: &UnitId) -> Self {
         Self { prints_events: false, ..Self::new(unit) }
     }
 
     /// Reports that `sent` of `total` bytes are uploaded.
-    pub fn upload(&mut self, sent: u64, total: u64) {
+    pub(crate) fn upload(&mut self, sent: u64, total: u64) {
         self.line.bytes(format!("{}: uploading", self.unit), sent, total);
     }
 
     /// Prints a line about the deployment, unless it was printed before.
-    pub fn note(&mut self, text: String) {
+    pub(crate) fn note(&mut self, text: String) {
         let line = format!("{}: {text}", self.unit);
         if self.notes.insert(text) {
             self.line.line(line);
@@ -49,19 +49,19 @@ impl Progress {
     }
 
     /// Reports a failure that will be retried.
-    pub fn retrying(&mut self, failure: &Failure) {
+    pub(crate) fn retrying(&mut self, failure: &Failure) {
         self.note(format!("{failure}; retrying"));
     }
 
     /// Reports the coordinator if it is not the first one.
-    pub fn coordinator(&mut self, node: &str, epoch: u64) {
+    pub(crate) fn coordinator(&mut self, node: &str, epoch: u64) {
         if epoch > 1 {
             self.note(format!("node {node} took over as coordinator"));
         }
     }
 
     /// Reports the status of each node's copy.
-    pub fn nodes(&mut self, status: &PackageStatus) {
+    pub(crate) fn nodes(&mut self, status: &PackageStatus) {
         if self.line.is_live() {
             let nodes: Vec<_> =
                 status.nodes.iter().map(|row| format!("{} {}", row.node, row.status)).collect();
@@ -83,7 +83,7 @@ impl Progress {
     }
 
     /// Clears the progress line.
-    pub fn end(&mut self) {
+    pub(crate) fn end(&mut self) {
         self.line.clear();
     }
 }

@@ -25,7 +25,7 @@ const DISK_TIMEOUT: Duration = Duration::from_secs(2);
 /// A row of the list of packages. Only intact copies on live nodes count.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct PackageSummary {
+pub(crate) struct PackageSummary {
     pub name: String,
     pub version: String,
     pub status: &'static str,
@@ -44,7 +44,7 @@ pub struct PackageSummary {
 
 impl Client<'_> {
     /// Returns every readable package.
-    pub async fn packages(self) -> Result<Vec<PackageSummary>, Failure> {
+    pub(crate) async fn packages(self) -> Result<Vec<PackageSummary>, Failure> {
         let view = self.load_to_list(Scope::packages()).await?;
         if live_servers(&view)?.is_empty()
             && let Some(advice) = self.freeze_advice().await
@@ -73,7 +73,7 @@ impl Client<'_> {
     }
 
     /// Returns the status of every version of a name, according to the records and the nodes' disks.
-    pub async fn versions(self, name: &str) -> Result<Vec<PackageStatus>, Failure> {
+    pub(crate) async fn versions(self, name: &str) -> Result<Vec<PackageStatus>, Failure> {
         records::names::check_name(name)?;
         let mut found = versions_status(&self.load_to_list(Scope::packages_named(name)).await?, name)?;
         self.check_disks(&mut found, DISK_TIMEOUT).await;
@@ -81,7 +81,7 @@ impl Client<'_> {
     }
 
     /// Returns the status of a package, according to the records and the nodes' disks.
-    pub async fn package(self, unit: &UnitId) -> Result<Package, Failure> {
+    pub(crate) async fn package(self, unit: &UnitId) -> Result<Package, Failure> {
         let view = self.load(Scope::version(unit)).await?;
         let mut status = package_status(&view, unit)?;
         self.check_disks(std::slice::from_mut(&mut status), DISK_TIMEOUT).await;
@@ -89,14 +89,14 @@ impl Client<'_> {
     }
 
     /// Returns the record of the package that the operation `op` created, or `None` once that is gone.
-    pub async fn package_record(self, unit: &UnitId, op: &str) -> Result<Option<Unit>, Failure> {
+    pub(crate) async fn package_record(self, unit: &UnitId, op: &str) -> Result<Option<Unit>, Failure> {
         let key = UnitKey::new(unit);
         let found = self.load(Scope::default().and_key(&key)).await?.get(&key)?;
         Ok(found.map(|found| found.value).filter(|found| found.op == op))
     }
 
     /// Returns the references to a package, or `None` if it does not exist.
-    pub async fn refs(self, unit: &UnitId) -> Result<Option<Refs>, Failure> {
+    pub(crate) async fn refs(self, unit: &UnitId) -> Result<Option<Refs>, Failure> {
         match refs(&self.load(Scope::version(unit)).await?, unit) {
             Err(rejection) if rejection.class == Class::NotFound => Ok(None),
             found => Ok(Some(found?)),
@@ -104,7 +104,7 @@ impl Client<'_> {
     }
 
     /// True if the package does not exist, and its name is not a misspelling of one that differs in letter case.
-    pub async fn is_absent(self, unit: &UnitId) -> Result<bool, Failure> {
+    pub(crate) async fn is_absent(self, unit: &UnitId) -> Result<bool, Failure> {
         let (key, name) = (UnitKey::new(unit), NameKey::of(&unit.name));
         let view = self.load(Scope::default().and_key(&key).and_key(&name)).await?;
         Ok(view.created_at(&key)?.is_none()
@@ -112,18 +112,18 @@ impl Client<'_> {
     }
 
     /// Returns the number of jobs that use a node's copy.
-    pub async fn uses(self, unit: &UnitId, node: &str) -> Result<usize, Failure> {
+    pub(crate) async fn uses(self, unit: &UnitId, node: &str) -> Result<usize, Failure> {
         Ok(self.load(Scope::version(unit)).await?.count(&uses_on(unit, node))?)
     }
 
     /// Returns what a removal would do, or why it would be rejected.
-    pub async fn preview_removal(self, unit: &UnitId, force: bool) -> Result<Preview, Failure> {
+    pub(crate) async fn preview_removal(self, unit: &UnitId, force: bool) -> Result<Preview, Failure> {
         let request = Remove { unit: unit.clone(), op: None, reason: String::new() };
         Ok(preview(&self.load(Scope::version(unit)).await?, &request, force)?)
     }
 
     /// Returns the manifest of a READY package, with its digest.
-    pub async fn manifest(self, unit: &UnitId) -> Result<(String, Manifest), Failure> {
+    pub(crate) async fn manifest(self, unit: &UnitId) -> Result<(String, Manifest), Failure> {
         let view = self.load(Scope::version(unit)).await?;
         ready_package(&view, unit)?;
         let gone = || Failure::not_found(format!("the manifest of {unit} no longer exists"));

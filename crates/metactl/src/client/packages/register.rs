@@ -24,7 +24,7 @@ const MAX_REPEATS: usize = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A request to register a package.
-pub struct Registration {
+pub(crate) struct Registration {
     pub unit: UnitId,
     /// The directory on each node to copy the files from.
     pub from: Option<String>,
@@ -41,7 +41,7 @@ type Outcome = Result<Registered, (Failure, Option<ErrorResponse>)>;
 impl Registration {
     /// Sends the request, and repeats it if the dispatcher or the coordinator is lost. The next coordinator then resumes
     /// the registration.
-    pub async fn send(&self, client: Client<'_>) -> Result<Outcome, Failure> {
+    pub(crate) async fn send(&self, client: Client<'_>) -> Result<Outcome, Failure> {
         let (unit, deadline) = (&self.unit, Instant::now() + self.timeout);
         let (mut watch, mut progress) = (CoordinatorWatch::new(client, unit), Progress::new(unit));
         // An earlier request may have been applied, whatever has become of the last one.

@@ -33,7 +33,7 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A create request. Its id makes every step idempotent.
-pub struct Request<'a> {
+pub(crate) struct Request<'a> {
     pub client: Client<'a>,
     pub dispatchers: Dispatchers,
     pub unit: &'a UnitId,
@@ -50,7 +50,7 @@ pub struct Request<'a> {
 }
 
 /// The response to a file list.
-pub enum Listed {
+pub(crate) enum Listed {
     /// The package is reserved, and needs these files.
     Begun(Missing),
     /// The package already exists with this content.
@@ -60,7 +60,7 @@ pub enum Listed {
 }
 
 /// How a create that has reserved its package ends for the client.
-pub enum End {
+pub(crate) enum End {
     /// The package is READY in this view.
     Ready(View),
     /// The coordinator has every file, and the caller does not wait for the rest.
@@ -73,7 +73,7 @@ pub enum End {
 
 impl Request<'_> {
     /// Sends the file list, again if the coordinator is lost before it responds.
-    pub async fn begin(&mut self) -> Result<Listed, Failure> {
+    pub(crate) async fn begin(&mut self) -> Result<Listed, Failure> {
         let mut watch = CoordinatorWatch::new(self.client, self.unit);
         loop {
             match watch.unless_lost(self.send_list()).await {
@@ -89,7 +89,7 @@ impl Request<'_> {
 
     /// Uploads the files that `begun` lists and any that are needed later, until the create ends. Without `waits`, it
     /// ends with the upload.
-    pub async fn finish(&mut self, begun: Missing, waits: bool) -> Result<End, Failure> {
+    pub(crate) async fn finish(&mut self, begun: Missing, waits: bool) -> Result<End, Failure> {
         let mut watch = CoordinatorWatch::new(self.client, self.unit);
         let upload = Upload::new(self.unit, &begun.op, self.files);
         let (mut missing, mut last_failure) = (begun.missing, None);
@@ -214,7 +214,7 @@ impl Request<'_> {
     }
 
     /// Returns the query with the time that is left until the deadline.
-    pub fn query_with_timeout(&self) -> String {
+    pub(crate) fn query_with_timeout(&self) -> String {
         let left = self.deadline.saturating_duration_since(Instant::now());
         format!("{}&timeout_ms={}", self.query, left.as_millis())
     }
@@ -257,6 +257,6 @@ fn upload_timed_out(last_failure: Option<Failure>) -> End {
 }
 
 /// Tells the user how to find out what became of a deployment.
-pub fn status_hint(unit: &UnitId) -> String {
+pub(crate) fn status_hint(unit: &UnitId) -> String {
     format!("the deployment may still be in progress: check with metactl icp status {unit}")
 }

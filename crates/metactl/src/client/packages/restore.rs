@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Restores the package from `files` and returns its status.
-pub async fn restore(
+pub(crate) async fn restore(
     dispatchers: &Dispatchers,
     unit: &UnitId,
     files: &[ListedFile],

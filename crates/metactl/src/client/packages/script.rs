@@ -30,7 +30,7 @@ impl Sink for Jar {
 
 impl Client<'_> {
     /// Returns the job's script, or `None` for a JAR.
-    pub async fn script(self, spec: &JobSpec) -> Option<Result<String, Failure>> {
+    pub(crate) async fn script(self, spec: &JobSpec) -> Option<Result<String, Failure>> {
         let script = Script::of_class(spec.entry_class.as_deref()?)?;
         let jar = tokio::time::timeout(self.timeout(), self.jar_of(spec)).await;
         let jar = jar.unwrap_or_else(|_| Err(Failure::unavailable("the download of its package timed out")));

@@ -25,7 +25,7 @@ const CHUNK_BYTES: usize = 64 * 1024;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The upload of one package's files.
-pub struct Upload<'a> {
+pub(crate) struct Upload<'a> {
     path: String,
     op: String,
     files: HashMap<&'a str, &'a ListedFile>,
@@ -33,19 +33,19 @@ pub struct Upload<'a> {
 
 impl<'a> Upload<'a> {
     /// Prepares to upload any of `files` for the operation `op`.
-    pub fn new(unit: &UnitId, op: &str, files: &'a [ListedFile]) -> Self {
+    pub(crate) fn new(unit: &UnitId, op: &str, files: &'a [ListedFile]) -> Self {
         let files = files.iter().map(|file| (file.blake3.as_str(), file)).collect();
         Self { path: path_of(unit), op: op.to_owned(), files }
     }
 
     /// Asks the coordinator which files it still needs.
-    pub async fn missing(&self, dispatchers: &Dispatchers) -> Result<Vec<MissingFile>, Failure> {
+    pub(crate) async fn missing(&self, dispatchers: &Dispatchers) -> Result<Vec<MissingFile>, Failure> {
         let path = format!("{}/upload?op={}", self.path, encode_value(&self.op));
         Ok(parse::<Missing>(dispatchers.simple(Method::GET, &path, STATUS_TIMEOUT).await?).await?.missing)
     }
 
     /// Sends the rest of each file. Stops at the first failure.
-    pub async fn send_all(
+    pub(crate) async fn send_all(
         &self,
         dispatchers: &Dispatchers,
         missing: &[MissingFile],

@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Client<'_> {
     /// Returns the nodes that have a copy, once the package is READY and present on `nodes`.
-    pub async fn await_package(
+    pub(crate) async fn await_package(
         self,
         unit: &UnitId,
         nodes: &NodeSelector,

@@ -20,7 +20,7 @@ pub(super) struct Walk<'a> {
 
 impl<'a> Walk<'a> {
     /// Follows symbolic links, and leaves out the entries with a `skipped` name.
-    pub fn of(root: &'a Path, skipped: &'a [&'a str]) -> Result<Self, Failure> {
+    pub(crate) fn of(root: &'a Path, skipped: &'a [&'a str]) -> Result<Self, Failure> {
         let mut walk = Self { found: Vec::new(), outside_links: Vec::new(), root, skipped, entries: 0 };
         // With a trailing slash, a link would count as its target.
         walk.visit(root.components().as_path())?;

@@ -27,7 +27,7 @@ const NO_DISPATCHER: &str = "no dispatcher is alive: start one with systemctl st
 
 impl Client<'_> {
     /// Returns the configured dispatchers, or else the live ones.
-    pub async fn dispatchers(self) -> Result<Dispatchers, Failure> {
+    pub(crate) async fn dispatchers(self) -> Result<Dispatchers, Failure> {
         let globals = self.globals;
         if !globals.dispatchers.is_empty() {
             return Dispatchers::configured(globals);
@@ -40,7 +40,7 @@ impl Client<'_> {
     }
 
     /// Returns the URLs of the dispatchers that a replica has last known. It needs no quorum.
-    pub async fn last_known_dispatchers(self) -> Result<Vec<String>, Failure> {
+    pub(crate) async fn last_known_dispatchers(self) -> Result<Vec<String>, Failure> {
         let read = Op::Range(RangeRequest { serializable: true, ..RangeRequest::prefix(NodeKey::PREFIX) });
         let txn = &Txn { success: vec![read], ..Txn::default() };
         // All at once, because a host that is off takes seconds to fail.
@@ -59,7 +59,7 @@ impl Client<'_> {
     }
 
     /// Like [`Self::dispatchers`], without the dispatchers that lack `capability`, which would ignore or reject `what`.
-    pub async fn upgraded_dispatchers(
+    pub(crate) async fn upgraded_dispatchers(
         self,
         capability: Capability,
         what: &str,
@@ -95,7 +95,7 @@ impl Client<'_> {
 
 impl Dispatchers {
     /// Returns the dispatchers of the flags, the variables or the context. All callers share their connections.
-    pub fn configured(globals: &Globals) -> Result<Self, Failure> {
+    pub(crate) fn configured(globals: &Globals) -> Result<Self, Failure> {
         let exposed = globals.dispatchers.iter().find(|url| globals.token.is_some() && !protects_token(url));
         if let Some(url) = exposed {
             return Err(Failure::usage(format!(

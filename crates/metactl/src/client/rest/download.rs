@@ -22,7 +22,7 @@ const TRIES: usize = 5;
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A file to download.
-pub struct PackageFile<'a> {
+pub(crate) struct PackageFile<'a> {
     pub unit: &'a UnitId,
     /// The package's operation id. With it, the file is also served while the package is being removed.
     pub op: Option<&'a str>,
@@ -34,7 +34,7 @@ pub struct PackageFile<'a> {
 }
 
 /// The destination of a download.
-pub trait Sink {
+pub(crate) trait Sink {
     fn append(&mut self, bytes: &[u8]) -> Result<(), Failure>;
 
     /// Discards everything that was appended.
@@ -55,14 +55,18 @@ impl Sink for LocalFile<'_> {
 
 impl Dispatchers {
     /// Like [`Self::download_into`], for a local file.
-    pub async fn download(&self, file: &PackageFile<'_>, to: &Path) -> Result<(), Failure> {
+    pub(crate) async fn download(&self, file: &PackageFile<'_>, to: &Path) -> Result<(), Failure> {
         let local = crate::private::create_file(to).map_err(|error| Failure::of_file(to, error))?;
         self.download_into(file, &mut LocalFile(local, to)).await
     }
 
     /// Writes a file to `to`. After a broken connection it resumes at the last offset, and after a checksum mismatch
     /// it starts again. Each request goes to a random node with a copy.
-    pub async fn download_into(&self, file: &PackageFile<'_>, to: &mut dyn Sink) -> Result<(), Failure> {
+    pub(crate) async fn download_into(
+        &self,
+        file: &PackageFile<'_>,
+        to: &mut dyn Sink,
+    ) -> Result<(), Failure> {
         let PackageFile { unit, path, .. } = file;
         let query = file.op.map(|op| format!("?op={}", encode_value(op))).unwrap_or_default();
         let route = format!("{}/files/{}{query}", path_of(unit), file.hash);

@@ -22,7 +22,7 @@ use reqwest::{
     header::{AUTHORIZATION, HeaderValue},
 };
 
-pub use self::{
+pub(crate) use self::{
     download::{PackageFile, Sink},
     outcome::key_of,
     reply::{Reply, parse, success},
@@ -46,7 +46,7 @@ const RECORDS: &str = "/records";
 
 /// The dispatchers of one cluster.
 #[derive(Debug, Clone)]
-pub struct Dispatchers {
+pub(crate) struct Dispatchers {
     urls: Vec<String>,
     /// The index of the URL that responded last, so that a dead dispatcher delays only one request.
     first: Arc<AtomicUsize>,
@@ -72,7 +72,7 @@ enum Attempt {
 }
 
 impl Dispatchers {
-    pub fn urls(&self) -> &[String] {
+    pub(crate) fn urls(&self) -> &[String] {
         &self.urls
     }
 
@@ -91,7 +91,7 @@ impl Dispatchers {
 
     /// Sends a request with failover, like [`Self::send`], and turns an error status into a failure. The exception is
     /// the response to a repeated deletion that finds nothing.
-    pub async fn call(
+    pub(crate) async fn call(
         &self,
         method: Method,
         path: &str,
@@ -105,7 +105,7 @@ impl Dispatchers {
     /// Sends a request to the first reachable dispatcher and returns its response, even with an error status. `make`
     /// builds the request for each attempt. Only a `repeatable` request is retried after a dispatcher's 503, or after it
     /// was sent without a response. Any request is retried, after a pause, if it is rejected for overload.
-    pub async fn send(
+    pub(crate) async fn send(
         &self,
         method: Method,
         path: &str,
@@ -286,7 +286,7 @@ impl Dispatchers {
 
     /// Fails if TLS or the credential is rejected. A server that rejects a large upload may close the connection before
     /// its response can be read.
-    pub async fn check_access(&self, timeout: Duration) -> Result<(), Failure> {
+    pub(crate) async fn check_access(&self, timeout: Duration) -> Result<(), Failure> {
         if self.token.is_none() && !self.tls.is_configured() {
             return Ok(());
         }
@@ -313,7 +313,12 @@ impl Dispatchers {
     }
 
     /// Calls a route without a request body. `GET` and `DELETE` count as repeatable.
-    pub async fn simple(&self, method: Method, path: &str, timeout: Duration) -> Result<Response, Failure> {
+    pub(crate) async fn simple(
+        &self,
+        method: Method,
+        path: &str,
+        timeout: Duration,
+    ) -> Result<Response, Failure> {
         let repeatable = method == Method::GET || method == Method::DELETE;
         self.call(method, path, repeatable, async |request| Ok(request.timeout(timeout))).await
     }

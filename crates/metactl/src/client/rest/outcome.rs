@@ -43,7 +43,7 @@ pub(super) fn has_deleted_before(response: &Response) -> bool {
 }
 
 /// Returns the value of `--request-id`, without the digest of the change that follows it in a request.
-pub fn key_of(request_id: &str) -> String {
+pub(crate) fn key_of(request_id: &str) -> String {
     request_id.rsplit_once('.').map_or(request_id, |(key, _)| key).to_owned()
 }
 

@@ -8,7 +8,7 @@ use super::{innermost_error, outcome::MayBeApplied, proxy};
 use crate::exit::Failure;
 
 /// A response that was read completely, for a caller that needs the body of an error too.
-pub struct Reply {
+pub(crate) struct Reply {
     pub status: StatusCode,
     /// The value of the header [`ErrorCode::HEADER`].
     code: Option<String>,
@@ -19,7 +19,7 @@ pub struct Reply {
 }
 
 impl Reply {
-    pub async fn read(response: Response) -> Self {
+    pub(crate) async fn read(response: Response) -> Self {
         let (status, may_be_applied) = (response.status(), MayBeApplied::of(&response));
         let code =
             response.headers().get(ErrorCode::HEADER).and_then(|it| it.to_str().ok()).map(str::to_owned);
@@ -34,12 +34,12 @@ impl Reply {
     }
 
     /// Parses the body, whatever the status is.
-    pub fn parse<T: DeserializeOwned>(&self) -> Result<T, Failure> {
+    pub(crate) fn parse<T: DeserializeOwned>(&self) -> Result<T, Failure> {
         serde_json::from_str(&self.body).map_err(|error| invalid(&error.to_string()))
     }
 
     /// Converts an error response.
-    pub fn failure(&self) -> Failure {
+    pub(crate) fn failure(&self) -> Failure {
         // A TLS port responds to plain text with this hint, and Go's servers with the second one.
         let hints = ["this port requires TLS", "Client sent an HTTP request"];
         if self.status == StatusCode::BAD_REQUEST && hints.iter().any(|hint| self.body.starts_with(hint)) {
@@ -59,7 +59,7 @@ impl Reply {
 }
 
 /// Reads a response's body as the JSON form of `T`.
-pub async fn parse<T: DeserializeOwned>(response: Response) -> Result<T, Failure> {
+pub(crate) async fn parse<T: DeserializeOwned>(response: Response) -> Result<T, Failure> {
     let may_be_applied = MayBeApplied::of(&response);
     response.json().await.map_err(|error| marked(invalid(&innermost_error(&error)), may_be_applied.as_ref()))
 }
@@ -76,7 +76,7 @@ fn invalid(cause: &str) -> Failure {
 }
 
 /// Returns a successful response, and converts any other into a failure.
-pub async fn success(response: Response) -> Result<Response, Failure> {
+pub(crate) async fn success(response: Response) -> Result<Response, Failure> {
     if response.status().is_success() {
         return Ok(response);
     }

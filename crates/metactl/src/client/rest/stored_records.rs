@@ -23,13 +23,17 @@ const POLL: Duration = Duration::from_secs(10);
 
 impl Dispatchers {
     /// Reads a scope, linearizably and at one revision.
-    pub async fn read(&self, scope: &Scope, timeout: Duration) -> Result<View, Failure> {
+    pub(crate) async fn read(&self, scope: &Scope, timeout: Duration) -> Result<View, Failure> {
         let path = format!("{RECORDS}?select={}", encode_value(&selection(scope)));
         Ok(self.export::<Export>(&path, timeout).await?.into_view(scope))
     }
 
     /// Reads live work and the records of `extra`, at one revision.
-    pub async fn read_live(&self, extra: &Scope, timeout: Duration) -> Result<(View, Totals), Failure> {
+    pub(crate) async fn read_live(
+        &self,
+        extra: &Scope,
+        timeout: Duration,
+    ) -> Result<(View, Totals), Failure> {
         let mut path = format!("{RECORDS}/live");
         if !extra.ranges().is_empty() {
             path = format!("{path}?select={}", encode_value(&selection(extra)));
@@ -38,7 +42,11 @@ impl Dispatchers {
     }
 
     /// Reads the JSON body of `path`, a route under `/records`.
-    pub async fn export<T: DeserializeOwned>(&self, path: &str, timeout: Duration) -> Result<T, Failure> {
+    pub(crate) async fn export<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        timeout: Duration,
+    ) -> Result<T, Failure> {
         let response = self.send(Method::GET, path, true, async |it| Ok(it.timeout(timeout))).await?;
         let url = response.url().to_string();
         let url = url.rsplit_once(RECORDS).map_or(url.as_str(), |(base, _)| base);
@@ -58,13 +66,17 @@ impl Dispatchers {
     }
 
     /// Reads one page of a list of runs or jobs.
-    pub async fn read_page(&self, query: &Query, timeout: Duration) -> Result<Page, Failure> {
+    pub(crate) async fn read_page(&self, query: &Query, timeout: Duration) -> Result<Page, Failure> {
         let path = format!("{RECORDS}/{}?{}", query.kind.as_str(), query.to_query_string());
         Ok(self.export::<ExportedPage>(&path, timeout).await?.into_page(query)?)
     }
 
     /// Returns the first ids of the jobs that have this prefix.
-    pub async fn job_ids(&self, prefix: &JobIdPrefix, timeout: Duration) -> Result<Vec<JobId>, Failure> {
+    pub(crate) async fn job_ids(
+        &self,
+        prefix: &JobIdPrefix,
+        timeout: Duration,
+    ) -> Result<Vec<JobId>, Failure> {
         match self.simple(Method::GET, &format!("{RECORDS}/job-ids?prefix={prefix}"), timeout).await {
             Err(failure) if failure.code == NOT_FOUND => Err(Failure::unsupported(
                 "no dispatcher can look up a prefix of a job id: pass the whole id, or upgrade a dispatcher",
@@ -74,7 +86,12 @@ impl Dispatchers {
     }
 
     /// Waits up to [`POLL`] for a change in `scope` after `revision`. Returns whether there may be one.
-    pub async fn poll(&self, scope: &Scope, revision: Revision, timeout: Duration) -> Result<bool, Failure> {
+    pub(crate) async fn poll(
+        &self,
+        scope: &Scope,
+        revision: Revision,
+        timeout: Duration,
+    ) -> Result<bool, Failure> {
         let (select, wait) = (encode_value(&selection(scope)), POLL.as_secs());
         let path = format!("{RECORDS}/changes?select={select}&after={revision}&wait={wait}s");
         let response = self.simple(Method::GET, &path, POLL + timeout).await?;

@@ -17,7 +17,7 @@ use crate::{exit::Failure, show::Progress};
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The bytes that the current attempt of an upload has sent, and the size of its file.
-pub type Sent = watch::Receiver<(u64, u64)>;
+pub(crate) type Sent = watch::Receiver<(u64, u64)>;
 
 /// Returns, with a message, once `sent` has not changed for too long.
 pub(super) async fn stalled(mut sent: Sent) -> String {
@@ -26,7 +26,7 @@ pub(super) async fn stalled(mut sent: Sent) -> String {
 }
 
 /// The upload of one JAR, which may be sent to several dispatchers in turn.
-pub struct JarUpload {
+pub(crate) struct JarUpload {
     path: PathBuf,
     /// The bytes that the current request has sent, and the size of the file.
     sent: watch::Sender<(u64, u64)>,
@@ -34,17 +34,17 @@ pub struct JarUpload {
 
 impl JarUpload {
     /// Prepares the upload. The file is opened for each request.
-    pub fn new(path: &Path) -> Self {
+    pub(crate) fn new(path: &Path) -> Self {
         Self { path: path.to_owned(), sent: watch::Sender::new((0, 0)) }
     }
 
     /// Returns the file name that the dispatcher receives.
-    pub fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         self.path.file_name().map_or_else(|| "job.jar".into(), |name| name.to_string_lossy().into_owned())
     }
 
     /// Creates a form part that streams the file from disk, so that a large JAR is never held in memory.
-    pub async fn part(&self) -> Result<Part, Failure> {
+    pub(crate) async fn part(&self) -> Result<Part, Failure> {
         let file = File::open(&self.path).await.map_err(|error| Failure::of_file(&self.path, error))?;
         let length = file.metadata().await?.len();
         let sent = self.sent.clone();
@@ -55,12 +55,12 @@ impl JarUpload {
     }
 
     /// Subscribes to the progress of [`Self::part`].
-    pub fn sent(&self) -> Sent {
+    pub(crate) fn sent(&self) -> Sent {
         self.sent.subscribe()
     }
 
     /// Awaits `request`, which sends [`Self::part`], and shows its progress.
-    pub async fn showing_progress<T>(&self, request: impl Future<Output = T>) -> T {
+    pub(crate) async fn showing_progress<T>(&self, request: impl Future<Output = T>) -> T {
         let (mut sent, mut progress) = (self.sent(), Progress::new());
         let label = format!("uploading {}:", self.name());
         let mut request = std::pin::pin!(request);

@@ -17,7 +17,7 @@ Configure store.user and store.password-file on dispatchers and nodes before you
 /// Enable or disable store authentication.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
-pub enum Auth {
+pub(crate) enum Auth {
     /// Require every client to authenticate. The user root must exist and have the role root.
     Enable,
     /// Allow every client full access without authentication.
@@ -27,7 +27,7 @@ pub enum Auth {
 }
 
 impl Auth {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let store = Store::connect(globals).await?;
         let enabled = match self {
             Self::Enable => {

@@ -34,7 +34,7 @@ const MAX_TOKEN_BYTES: u64 = 128 << 10;
 /// Sign in at the cluster's identity provider, or exchange the signed token of a CI system.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Login {
+pub(crate) struct Login {
     /// Approve the login in a browser on another machine. This is the default without a display or BROWSER.
     #[arg(long, conflicts_with = "pipeline")]
     device: bool,
@@ -51,7 +51,7 @@ pub struct Login {
 
 /// End the session of metactl login, and delete it.
 #[derive(Debug, Args)]
-pub struct Logout {}
+pub(crate) struct Logout {}
 
 /// Returns the program that opens a URL, unless this machine seems to have no browser.
 fn opener() -> Option<String> {
@@ -61,7 +61,7 @@ fn opener() -> Option<String> {
 }
 
 impl Login {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         if globals.dispatchers.is_empty() {
             return Err(Failure::usage("a login needs a dispatcher: pass --dispatcher https://HOST:PORT"));
         }
@@ -206,7 +206,7 @@ fn not_approved() -> Failure {
 }
 
 impl Logout {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let token = sessions::read(&globals.dispatchers)
             .ok_or_else(|| Failure::not_found("you are not logged in to this cluster"))?;
         let ended = Globals { token: Some(bearer(&token)?), has_session: true, ..globals.clone() }

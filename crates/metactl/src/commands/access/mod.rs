@@ -1,12 +1,12 @@
 //! Implements the commands that say who a user is and what they may use.
 
-pub mod auth;
-pub mod login;
-pub mod quota;
-pub mod role;
-pub mod secret;
-pub mod sso;
-pub mod team;
-pub mod token;
-pub mod user;
-pub mod whoami;
+pub(crate) mod auth;
+pub(crate) mod login;
+pub(crate) mod quota;
+pub(crate) mod role;
+pub(crate) mod secret;
+pub(crate) mod sso;
+pub(crate) mod team;
+pub(crate) mod token;
+pub(crate) mod user;
+pub(crate) mod whoami;

@@ -23,7 +23,7 @@ Without authentication there are no users, and the default quota applies to all 
 /// Cap the memory, the CPUs and the waiting runs of each user and team.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
-pub enum Quota {
+pub(crate) enum Quota {
     /// Replace a quota. A cap that is not given does not apply. Running jobs continue.
     Set {
         #[command(flatten)]
@@ -50,7 +50,7 @@ pub enum Quota {
 /// Selects a user's quota or the default one.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
-pub struct Holder {
+pub(crate) struct Holder {
     /// User, as in `token list` or in a certificate, or team:NAME.
     #[arg(value_name = "USER")]
     name: Option<String>,
@@ -69,7 +69,7 @@ impl Holder {
 }
 
 impl Quota {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         match self {
             Self::Set { holder, memory, cpus, waiting } => {
                 let caps = Caps { memory, cpus, waiting: waiting.map(NonZeroU64::get) };

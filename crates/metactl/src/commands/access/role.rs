@@ -19,7 +19,7 @@ The role root is built in and has full access.";
 /// Manage the store's roles, which grant access to key ranges.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
-pub enum Role {
+pub(crate) enum Role {
     /// Create a role without permissions.
     Add {
         /// Role name.
@@ -50,7 +50,7 @@ pub enum Role {
 
 /// The flags of `role grant-permission`.
 #[derive(Debug, Args)]
-pub struct Grant {
+pub(crate) struct Grant {
     /// Role name.
     name: String,
     /// Type of access to grant.
@@ -68,7 +68,7 @@ enum Access {
 }
 
 impl Role {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let store = Store::connect(globals).await?;
         let mut auth = store.auth();
         let message = match self {

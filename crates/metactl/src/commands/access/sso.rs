@@ -25,7 +25,7 @@ const EXAMPLES: &str = "Examples:
 /// Manage single sign-on for people and for CI systems. Requires the role admin.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
-pub enum Sso {
+pub(crate) enum Sso {
     /// Set the OpenID Connect provider that people sign in with. It replaces all earlier settings, also for existing sessions.
     Connect(Connect),
     /// Remove the provider, and end the sessions of all people.
@@ -71,7 +71,7 @@ pub enum Sso {
 
 /// The flags of `sso connect`.
 #[derive(Debug, Args)]
-pub struct Connect {
+pub(crate) struct Connect {
     /// Issuer URL of the provider, exactly as its tokens have it.
     issuer: String,
     /// Id of Metastore's client at the provider.
@@ -102,7 +102,7 @@ pub struct Connect {
 
 /// The flags of `sso trust`.
 #[derive(Debug, Args)]
-pub struct Trust {
+pub(crate) struct Trust {
     /// User that the pipeline logs in as. Add it to a team with team add.
     name: String,
     /// Issuer URL of the CI system, exactly as its tokens have it.
@@ -206,7 +206,7 @@ impl Trust {
 }
 
 impl Sso {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let (client, with_check) =
             (globals.client(), |failure: Failure| failure.with_check_command("sso show"));
         match self {

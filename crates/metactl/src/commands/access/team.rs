@@ -23,7 +23,7 @@ A team is named team:NAME where a user could stand: in quota set, secret put --a
 /// Manage the teams that own runs, deployments, schedules, packages and secrets.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
-pub enum Team {
+pub(crate) enum Team {
     /// Create a team, or make an existing one private or public.
     Create {
         /// Name of the team.
@@ -79,7 +79,7 @@ fn team_name(text: &str) -> Result<String, String> {
 }
 
 impl Team {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let (client, with_check) =
             (globals.client(), |failure: Failure| failure.with_check_command("team list"));
         match self {

@@ -30,7 +30,7 @@ A person who signs in shares a name with a token only after metactl sso link.";
 /// Manage the bearer tokens of the REST API. Requires admin access to the store.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
-pub enum Token {
+pub(crate) enum Token {
     /// Create a token and print it. Only its hash is stored, so it cannot be shown again.
     Create(Create),
     /// List the tokens, without their secrets.
@@ -48,7 +48,7 @@ pub enum Token {
 
 /// The flags of `token create`.
 #[derive(Debug, Args)]
-pub struct Create {
+pub(crate) struct Create {
     /// User that the token authenticates.
     name: String,
     /// Role that the token grants: viewer (read), submitter (also submit, and change the user's own objects) or admin.
@@ -72,7 +72,7 @@ pub struct Create {
 }
 
 impl Token {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         match self {
             Self::Create(create) => create.run(globals).await,
             Self::List => list(globals).await,

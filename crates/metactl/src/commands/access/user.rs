@@ -24,7 +24,7 @@ There is no flag for the new password, because other users of the host could see
 /// Manage the store's users.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
-pub enum User {
+pub(crate) enum User {
     /// Create a user. The password is read from a prompt or from stdin.
     Add(Add),
     /// Delete a user and invalidate its logins.
@@ -62,7 +62,7 @@ pub enum User {
 
 /// The flags of `user add`.
 #[derive(Debug, Args)]
-pub struct Add {
+pub(crate) struct Add {
     /// User name.
     name: String,
     /// Create a user that can never log in with a password; `user passwd` does not change that.
@@ -71,7 +71,7 @@ pub struct Add {
 }
 
 impl User {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let message = match self {
             Self::List => return list(globals).await,
             Self::Get { name } => return get(globals, name).await,

@@ -20,10 +20,10 @@ store verifies it.";
 /// Show the user, the role, the teams and the expiry of your credential.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub struct WhoAmI {}
+pub(crate) struct WhoAmI {}
 
 impl WhoAmI {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let (server, mut caller) = globals.client().whoami().await?;
         if caller.credential.as_deref() == Some("certificate") {
             let since_epoch =

@@ -14,7 +14,7 @@ const BLOCK: usize = 512;
 
 impl Reader {
     /// Writes the archive, and verifies each file on the way. The index is last, so a truncated archive is no backup.
-    pub fn pack(&self, to: &mut dyn Write) -> Result<(), Failure> {
+    pub(crate) fn pack(&self, to: &mut dyn Write) -> Result<(), Failure> {
         let index = &self.index;
         append(to, SNAPSHOT, index.snapshot_bytes, |to| self.copy_snapshot(to))?;
         let mut sent = HashSet::new();

@@ -18,14 +18,14 @@ use super::{
 use crate::{exit::Failure, show};
 
 /// Maximum size of the list of a backup's shared files, which is enough for 3 million files.
-pub const MAX_SHARED_LIST_BYTES: usize = 256 * 1024 * 1024;
+pub(crate) const MAX_SHARED_LIST_BYTES: usize = 256 * 1024 * 1024;
 
 /// How far a date may be in the future, because two machines never have exactly the same time.
 const DATE_TOLERANCE_MS: u64 = 10_000;
 
 /// The place of a backup among those of its cluster. A greater one is newer.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub struct Position {
+pub(crate) struct Position {
     revision: Revision,
     /// A change of users or leases leaves the revision as it is.
     log_index: u64,
@@ -35,18 +35,18 @@ pub struct Position {
 }
 
 impl Index {
-    pub fn position(&self) -> Position {
+    pub(crate) fn position(&self) -> Position {
         let Self { sequence, created_ms, .. } = *self;
         Position { revision: self.store.revision, log_index: self.store.index, sequence, created_ms }
     }
 
     /// Returns the time from the backup's date to `now_ms`, or `None` if that date is in the future.
-    pub fn age_ms(&self, now_ms: u64) -> Option<u64> {
+    pub(crate) fn age_ms(&self, now_ms: u64) -> Option<u64> {
         (self.created_ms <= now_ms + DATE_TOLERANCE_MS).then(|| now_ms.saturating_sub(self.created_ms))
     }
 
     /// Records that this backup comes after `earlier`, which [`entries`] has returned before the snapshot was requested.
-    pub fn follow(&mut self, earlier: &[Entry]) {
+    pub(crate) fn follow(&mut self, earlier: &[Entry]) {
         let highest = readable(earlier).map(|(_, index)| index.sequence).max();
         self.sequence = highest.unwrap_or(0).saturating_add(1);
         let newest = readable(earlier).rfind(|(_, index)| index.store.cluster_id == self.store.cluster_id);
@@ -57,25 +57,25 @@ impl Index {
 }
 
 /// A subdirectory that has a backup's name.
-pub struct Entry {
+pub(crate) struct Entry {
     pub location: Location,
     pub name: String,
     pub index: Result<Index, Failure>,
 }
 
 /// Returns the name of a backup, such as `backup-20260131T120000.000Z`.
-pub fn name_of(created_ms: u64) -> String {
+pub(crate) fn name_of(created_ms: u64) -> String {
     let seconds = show::time(created_ms).replace(['-', ':', 'Z'], "");
     format!("backup-{seconds}.{:03}Z", created_ms % 1000)
 }
 
-pub fn is_name(name: &str) -> bool {
+pub(crate) fn is_name(name: &str) -> bool {
     let shape = |name: &str| name.replace(|c: char| c.is_ascii_digit(), "0");
     shape(name) == shape(&name_of(0))
 }
 
 /// Returns the backups in a directory: the unreadable ones, and then those of each cluster, oldest first.
-pub fn entries(directory: &Location) -> Result<Vec<Entry>, Failure> {
+pub(crate) fn entries(directory: &Location) -> Result<Vec<Entry>, Failure> {
     let names = directory.directories()?.into_iter().filter(|name| is_name(name));
     let read = |name: String| {
         let location = directory.join(&name);
@@ -102,7 +102,7 @@ fn readable(entries: &[Entry]) -> impl DoubleEndedIterator<Item = (&Entry, &Inde
 }
 
 /// Returns, for each cluster, the newest of the backups that `is_wanted` accepts.
-pub fn newest_of_each_cluster(
+pub(crate) fn newest_of_each_cluster(
     directory: &Location,
     is_wanted: impl FnMut(&Index) -> bool,
 ) -> Result<Vec<Index>, Failure> {
@@ -114,7 +114,7 @@ pub fn newest_of_each_cluster(
 
 /// Returns `location` if it is a backup, or else the newest backup in it. Fails if it is unknown which that is, because
 /// an older one would lose writes silently.
-pub fn resolve(location: &Location) -> Result<Location, Failure> {
+pub(crate) fn resolve(location: &Location) -> Result<Location, Failure> {
     if location.in_bucket().is_none() && !location.as_ref().metadata().map_err(at(location))?.is_dir() {
         let text = "not a Metastore backup, which is a directory; for a snapshot file, use metactl snapshot";
         return Err(failure(location, text));
@@ -159,7 +159,7 @@ pub fn resolve(location: &Location) -> Result<Location, Failure> {
 }
 
 /// Returns the paths of the shared files that a backup needs, one per line.
-pub fn shared_files(backup: &Location, index: &Index) -> Result<String, Failure> {
+pub(crate) fn shared_files(backup: &Location, index: &Index) -> Result<String, Failure> {
     let Some(digest) = index.shared else { return Ok(String::new()) };
     let path = backup.join(SHARED_LIST);
     let bytes = path.read(MAX_SHARED_LIST_BYTES)?;

@@ -12,7 +12,7 @@ even if the original is.";
 /// The flags of `backup copy`.
 #[derive(Debug, Args)]
 #[command(after_help = ABOUT)]
-pub struct CopyBackup {
+pub(crate) struct CopyBackup {
     #[command(flatten)]
     source: Source,
     #[command(flatten)]
@@ -20,7 +20,7 @@ pub struct CopyBackup {
 }
 
 impl CopyBackup {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let backup = self.source.open()?;
         let Index { created_ms, snapshot_bytes, .. } = backup.index;
         write_one(globals, &self.target, async |writer| {

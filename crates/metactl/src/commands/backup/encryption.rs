@@ -25,7 +25,7 @@ const NAME_KEY_CONTEXT: &str = "metastore backup 2 file names";
 
 /// The flags that select the recipients.
 #[derive(Debug, Args)]
-pub struct RecipientFlags {
+pub(crate) struct RecipientFlags {
     /// Encrypt to this age public key (age1...). May be repeated; each recipient can decrypt alone.
     #[arg(long = "recipient", value_name = "KEY")]
     recipients: Vec<String>,
@@ -36,7 +36,7 @@ pub struct RecipientFlags {
 
 /// The flag that selects the identities.
 #[derive(Debug, Args)]
-pub struct IdentityFlags {
+pub(crate) struct IdentityFlags {
     /// File with an age private key, as age-keygen writes it, to decrypt with. May be repeated.
     #[arg(long = "identity", value_name = "FILE")]
     identity_files: Vec<PathBuf>,
@@ -44,7 +44,7 @@ pub struct IdentityFlags {
 
 /// A set of public keys that is not empty.
 #[derive(Clone)]
-pub struct Recipients {
+pub(crate) struct Recipients {
     keys: Vec<x25519::Recipient>,
     /// The key of the hash that names files.
     pub name_key: Digest,
@@ -52,11 +52,11 @@ pub struct Recipients {
 
 /// The private keys, if any.
 #[derive(Default)]
-pub struct Identities(Vec<x25519::Identity>);
+pub(crate) struct Identities(Vec<x25519::Identity>);
 
 impl RecipientFlags {
     /// Returns `None` if the backup is not to be encrypted.
-    pub fn load(&self) -> Result<Option<Recipients>, Failure> {
+    pub(crate) fn load(&self) -> Result<Option<Recipients>, Failure> {
         let mut texts: Vec<_> =
             self.recipients.iter().map(|key| ("--recipient".to_owned(), key.clone())).collect();
         for path in &self.recipients_files {
@@ -79,7 +79,7 @@ impl RecipientFlags {
 }
 
 impl IdentityFlags {
-    pub fn load(&self) -> Result<Identities, Failure> {
+    pub(crate) fn load(&self) -> Result<Identities, Failure> {
         let mut keys = Vec::new();
         for path in &self.identity_files {
             for (place, text) in key_lines(path)? {
@@ -115,7 +115,7 @@ fn key_lines(path: &Path) -> Result<Vec<(String, String)>, Failure> {
 
 impl Recipients {
     /// Starts an age file in `output`.
-    pub fn encrypt<W: Write>(&self, output: W) -> io::Result<StreamWriter<W>> {
+    pub(crate) fn encrypt<W: Write>(&self, output: W) -> io::Result<StreamWriter<W>> {
         let encryptor = Encryptor::with_recipients(self.keys.iter().map(|key| key as _));
         encryptor.map_err(io::Error::other)?.wrap_output(output)
     }
@@ -123,7 +123,7 @@ impl Recipients {
 
 impl Identities {
     /// Opens an age file. Reading fails at the first chunk that is damaged or missing.
-    pub fn decrypt(&self, location: &Location) -> Result<Box<dyn Read>, Failure> {
+    pub(crate) fn decrypt(&self, location: &Location) -> Result<Box<dyn Read>, Failure> {
         if self.0.is_empty() {
             return Err(Failure::usage(format!("{location} is encrypted: pass --identity FILE")));
         }

@@ -26,30 +26,30 @@ use serde_json::{Value, json};
 use super::storage::{Location, at, failure};
 use crate::{cli::Globals, exit::Failure, show};
 
-pub const INDEX: &str = "backup.json";
-pub const INDEX_CHECKSUM: &str = "backup.json.b3";
-pub const SNAPSHOT: &str = "store.snap";
-pub const MANIFESTS: &str = "manifests";
-pub const FILES: &str = "files";
-pub const PACKAGE_LIST: &str = "packages.json";
-pub const SHARED_LIST: &str = "shared.txt";
+pub(crate) const INDEX: &str = "backup.json";
+pub(crate) const INDEX_CHECKSUM: &str = "backup.json.b3";
+pub(crate) const SNAPSHOT: &str = "store.snap";
+pub(crate) const MANIFESTS: &str = "manifests";
+pub(crate) const FILES: &str = "files";
+pub(crate) const PACKAGE_LIST: &str = "packages.json";
+pub(crate) const SHARED_LIST: &str = "shared.txt";
 /// The sibling of shared backups that holds their `manifests` and `files`.
-pub const SHARED: &str = "metastore-packages";
-pub const ENCRYPTED: &str = ".age";
+pub(crate) const SHARED: &str = "metastore-packages";
+pub(crate) const ENCRYPTED: &str = ".age";
 
 const FORMAT: &str = "metastore backup";
 const NEWEST_VERSION: u32 = 2;
 /// Maximum size of the index and of the list of packages, which is enough for about 250,000 packages.
-pub const MAX_INDEX_BYTES: usize = 64 * 1024 * 1024;
+pub(crate) const MAX_INDEX_BYTES: usize = 64 * 1024 * 1024;
 
 /// True for the name of something at the top level of a backup.
-pub fn is_part(name: &str) -> bool {
+pub(crate) fn is_part(name: &str) -> bool {
     [INDEX, INDEX_CHECKSUM, SNAPSHOT, MANIFESTS, FILES, SHARED_LIST].contains(&name)
         || name.strip_suffix(ENCRYPTED).is_some_and(|plain| [SNAPSHOT, PACKAGE_LIST].contains(&plain))
 }
 
 /// Returns the path of the manifest or file with a digest. `name_key` is that of an encrypted backup.
-pub fn blob_path(directory: &str, digest: &Digest, name_key: Option<&Digest>) -> String {
+pub(crate) fn blob_path(directory: &str, digest: &Digest, name_key: Option<&Digest>) -> String {
     match name_key {
         Some(key) => format!("{directory}/{}{ENCRYPTED}", blake3::keyed_hash(&key.0, &digest.0)),
         None => format!("{directory}/{digest}"),
@@ -57,7 +57,7 @@ pub fn blob_path(directory: &str, digest: &Digest, name_key: Option<&Digest>) ->
 }
 
 /// True for a path that [`blob_path`] can return.
-pub fn is_blob_path(path: &str) -> bool {
+pub(crate) fn is_blob_path(path: &str) -> bool {
     path.split_once('/').is_some_and(|(directory, name)| {
         let digest = name.strip_suffix(ENCRYPTED).unwrap_or(name);
         [MANIFESTS, FILES].contains(&directory) && digest.parse::<Digest>().is_ok()
@@ -75,7 +75,7 @@ struct Envelope<T> {
 
 /// The content of `backup.json`.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Index {
+pub(crate) struct Index {
     /// When the snapshot was requested, in Unix milliseconds. The clock may have been wrong, so this gives no order.
     pub created_ms: u64,
     /// One more than the highest number among the backups that the location had. 0 up to release 0.5.0.
@@ -104,7 +104,7 @@ pub struct Index {
 
 /// What the index of an encrypted backup shows of its packages.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Encrypted {
+pub(crate) struct Encrypted {
     pub packages: usize,
     pub missing: usize,
     /// The hash of the decrypted [`PackageList`], which ties it to this index.
@@ -113,7 +113,7 @@ pub struct Encrypted {
 
 /// The content of `packages.json.age`.
 #[derive(Serialize, Deserialize)]
-pub struct PackageList {
+pub(crate) struct PackageList {
     /// The key of the hash that names manifests and files.
     pub name_key: Digest,
     pub packages: Vec<Package>,
@@ -122,7 +122,7 @@ pub struct PackageList {
 
 /// A package whose files are in the backup.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Package {
+pub(crate) struct Package {
     #[serde(flatten)]
     pub unit: UnitId,
     /// The operation id in the package's record. Nodes accept a copy only under this id.
@@ -132,14 +132,14 @@ pub struct Package {
 
 /// A package that the snapshot names, but whose files are not in the backup.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Missing {
+pub(crate) struct Missing {
     pub package: String,
     pub reason: String,
 }
 
 impl Index {
     /// Reads and validates the index of a backup.
-    pub fn read(backup: &Location) -> Result<Self, Failure> {
+    pub(crate) fn read(backup: &Location) -> Result<Self, Failure> {
         let path = backup.join(INDEX);
         let bytes = path.read(MAX_INDEX_BYTES)?;
         let damaged = |error| failure(&path, format!("damaged, or not a Metastore backup: {error}"));
@@ -164,7 +164,7 @@ impl Index {
     }
 
     /// Validates the names that become directories in a work directory. They were read from `path`.
-    pub fn check_names(&self, path: &Location) -> Result<(), Failure> {
+    pub(crate) fn check_names(&self, path: &Location) -> Result<(), Failure> {
         for Package { unit, op, .. } in &self.packages {
             let checked = [&unit.name, &unit.version, op].into_iter().try_for_each(|id| check_id(id));
             checked.map_err(|error| failure(path, format!("invalid package: {error}")))?;
@@ -173,7 +173,7 @@ impl Index {
     }
 
     /// Durably writes the checksum, and then the index, whose presence marks the backup as complete.
-    pub fn write(&self, backup: &Location) -> Result<(), Failure> {
+    pub(crate) fn write(&self, backup: &Location) -> Result<(), Failure> {
         let path = backup.join(INDEX);
         let bytes = self.encode(&path)?;
         backup.join(INDEX_CHECKSUM).write(checksum_line(&bytes).as_bytes())?;
@@ -181,7 +181,7 @@ impl Index {
     }
 
     /// Returns the content of `backup.json`. Errors name `path`.
-    pub fn encode(&self, path: &Location) -> Result<Vec<u8>, Failure> {
+    pub(crate) fn encode(&self, path: &Location) -> Result<Vec<u8>, Failure> {
         // Earlier releases can restore a backup that uses neither option.
         let version = if self.encrypted.is_some() || self.shared.is_some() { NEWEST_VERSION } else { 1 };
         let envelope = Envelope { format: FORMAT.to_owned(), version, content: self };
@@ -197,17 +197,17 @@ impl Index {
     }
 
     /// Returns the number of packages, which is known without an identity.
-    pub fn package_count(&self) -> usize {
+    pub(crate) fn package_count(&self) -> usize {
         self.encrypted.as_ref().map_or(self.packages.len(), |encrypted| encrypted.packages)
     }
 
     /// Returns the number of missing packages, which is known without an identity.
-    pub fn missing_count(&self) -> usize {
+    pub(crate) fn missing_count(&self) -> usize {
         self.encrypted.as_ref().map_or(self.missing.len(), |encrypted| encrypted.missing)
     }
 
     /// Describes the backup for `-o json`.
-    pub fn to_json(&self, backup: &Location) -> Value {
+    pub(crate) fn to_json(&self, backup: &Location) -> Value {
         json!({
             "backup": backup.to_string(),
             "created": show::time(self.created_ms),
@@ -225,7 +225,7 @@ impl Index {
     }
 
     /// Prints one line about the backup, and a warning for each missing package.
-    pub fn print(&self, globals: &Globals, backup: &Location, outcome: &str) -> Result<(), Failure> {
+    pub(crate) fn print(&self, globals: &Globals, backup: &Location, outcome: &str) -> Result<(), Failure> {
         for Missing { package, reason } in &self.missing {
             eprintln!(
                 "{}",
@@ -246,6 +246,6 @@ impl Index {
 }
 
 /// The content of `backup.json.b3`.
-pub fn checksum_line(index: &[u8]) -> String {
+pub(crate) fn checksum_line(index: &[u8]) -> String {
     format!("{}  {INDEX}\n", Digest::of(index))
 }

@@ -16,7 +16,7 @@ use crate::{exit::Failure, store::Store};
 
 /// The packages at one revision.
 #[derive(Default)]
-pub struct Inventory {
+pub(crate) struct Inventory {
     /// Newest first, because a new package is the most likely to be removed before it is downloaded.
     pub packages: Vec<Package>,
     /// The packages whose records are unreadable.
@@ -25,7 +25,7 @@ pub struct Inventory {
 
 impl Inventory {
     /// Reads the packages at `revision`.
-    pub async fn collect(store: &Store, revision: Revision) -> Result<Self, Failure> {
+    pub(crate) async fn collect(store: &Store, revision: Revision) -> Result<Self, Failure> {
         let scope = Scope::default().and_all::<UnitKey>().and_all::<PinKey>();
         let view = crate::client::load_at(store, scope, revision).await?;
         let mut inventory = Self::default();
@@ -55,7 +55,7 @@ impl Inventory {
 }
 
 /// True if a job can still start on the package. A restored cluster rolls back or deletes every other package.
-pub fn is_needed(view: &View, unit: &UnitId, found: &Unit) -> Result<bool, Failure> {
+pub(crate) fn is_needed(view: &View, unit: &UnitId, found: &Unit) -> Result<bool, Failure> {
     let is_pinned = view.count(&below(PinKey::PREFIX, unit))? > 0;
     Ok(match found.state {
         UnitState::Ready => is_pinned || found.origin != UnitOrigin::Private,
@@ -65,7 +65,7 @@ pub fn is_needed(view: &View, unit: &UnitId, found: &Unit) -> Result<bool, Failu
 }
 
 /// True if a snapshot that is taken now would no longer need the package.
-pub async fn is_obsolete(store: &Store, package: &Package) -> Result<bool, Failure> {
+pub(crate) async fn is_obsolete(store: &Store, package: &Package) -> Result<bool, Failure> {
     let view = crate::client::load_from(store, Scope::version(&package.unit)).await?;
     match view.readable(&UnitKey::new(&package.unit))? {
         Some(found) if found.op == package.op => Ok(!is_needed(&view, &package.unit, &found)?),
@@ -74,7 +74,7 @@ pub async fn is_obsolete(store: &Store, package: &Package) -> Result<bool, Failu
 }
 
 /// Reads a package's manifest. Returns `None` if its record is missing or damaged.
-pub async fn manifest(
+pub(crate) async fn manifest(
     store: &Store,
     package: &Package,
     revision: Revision,

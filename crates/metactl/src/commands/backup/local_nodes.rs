@@ -13,7 +13,7 @@ const SEPARATE_JOBMASTERS: &str = "jobmanager.jobmaster.single.enable";
 
 /// What the configs on this host say about its nodes.
 #[derive(Default)]
-pub struct LocalNodes {
+pub(crate) struct LocalNodes {
     /// Each config of a process that runs jobs, with its `work-dir`.
     nodes: Vec<(PathBuf, PathBuf)>,
     /// The config of a dispatcher that runs no jobs.
@@ -22,7 +22,7 @@ pub struct LocalNodes {
 
 impl LocalNodes {
     /// Reads the configs beside the replica's, or those of the units if no replica is restored.
-    pub fn find(replica: &ReplicaFlags) -> Self {
+    pub(crate) fn find(replica: &ReplicaFlags) -> Self {
         let directory = match replica.config() {
             Some(config) => config.parent(),
             None if replica.names_a_replica() => None,
@@ -44,7 +44,7 @@ impl LocalNodes {
     }
 
     /// Fails if the configs contradict `work_dir`. Returns a warning if nothing shows that it is a node's.
-    pub fn check(&self, work_dir: &Path) -> Result<Option<String>, Failure> {
+    pub(crate) fn check(&self, work_dir: &Path) -> Result<Option<String>, Failure> {
         // Only a process that runs jobs leaves both.
         let was_used = work_dir.join("boots").is_file() && work_dir.join("icp-store").is_dir();
         if self.nodes.iter().any(|(_, configured)| resolve(configured) == resolve(work_dir)) {

@@ -21,7 +21,7 @@ use crate::exit::Failure;
 const FLAG: &str = "--listen-metrics";
 
 /// The metrics of one schedule.
-pub struct BackupMetrics {
+pub(crate) struct BackupMetrics {
     registry: Metrics,
     last_success: Gauge,
     missing_packages: Gauge,
@@ -29,7 +29,7 @@ pub struct BackupMetrics {
 }
 
 impl BackupMetrics {
-    pub fn new(every: Duration) -> Self {
+    pub(crate) fn new(every: Duration) -> Self {
         let registry = Metrics::new("backup");
         let gauge = |name: &str, help: &str| {
             let gauge: Gauge = Gauge::default();
@@ -49,17 +49,17 @@ impl BackupMetrics {
         Self { registry, last_success, missing_packages, failures }
     }
 
-    pub fn succeeded(&self, index: &Index) {
+    pub(crate) fn succeeded(&self, index: &Index) {
         self.missing_packages.set(index.missing_count() as i64);
         self.last_success.set((index.created_ms / 1000) as i64);
     }
 
-    pub fn failed(&self) {
+    pub(crate) fn failed(&self) {
         self.failures.inc();
     }
 
     /// Replaces a file with the backups' own metrics. Those of the process would collide with the exporter's.
-    pub fn write(&self, path: &Path) -> Result<(), Failure> {
+    pub(crate) fn write(&self, path: &Path) -> Result<(), Failure> {
         let text = self.registry.text();
         let samples = text.lines().filter(|line| line.starts_with("metastore_backup_"));
         let (text, staged) =
@@ -71,7 +71,7 @@ impl BackupMetrics {
     }
 
     /// Serves the metrics until the process exits, and returns the bound address.
-    pub fn serve(&self, address: SocketAddr) -> Result<SocketAddr, Failure> {
+    pub(crate) fn serve(&self, address: SocketAddr) -> Result<SocketAddr, Failure> {
         let guard = BrowserGuard::new((FLAG, &[]), (FLAG, &[]));
         let guard = guard.map_err(|error| Failure::failed(error.to_string()))?;
         let routes = guard.checking_host(address.ip().is_loopback()).wrap(

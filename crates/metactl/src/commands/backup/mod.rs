@@ -35,7 +35,7 @@ use process_kit::Shutdown;
 use tokio_util::sync::CancellationToken;
 
 pub(super) use self::inventory::is_needed;
-pub use self::reader::Reader;
+pub(crate) use self::reader::Reader;
 use self::{
     catalog::Entry,
     copy::CopyBackup,
@@ -68,7 +68,7 @@ S3 is configured by the AWS_* variables, such as AWS_ACCESS_KEY_ID, AWS_REGION a
 /// Save, verify and restore backups of the store and its packages.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
-pub enum Backup {
+pub(crate) enum Backup {
     /// Add a backup to a directory or a bucket while the cluster keeps serving.
     Save(Save),
     /// Save backups at an interval and delete the oldest, until stopped.
@@ -88,7 +88,7 @@ pub enum Backup {
 
 /// The arguments that select a backup to read.
 #[derive(Debug, Args)]
-pub struct Source {
+pub(crate) struct Source {
     /// A backup, or a directory of backups to use the newest. Either may be an s3:// URL.
     backup: PathBuf,
     #[command(flatten)]
@@ -101,12 +101,12 @@ impl Source {
     }
 
     /// Opens the backup at a path or a URL with these identities.
-    pub fn open_at(&self, backup: &Path) -> Result<Reader, Failure> {
+    pub(crate) fn open_at(&self, backup: &Path) -> Result<Reader, Failure> {
         Reader::open(&Location::parse(backup, CancellationToken::new())?, self.identities.load()?)
     }
 
     /// The argument in a form that does not depend on the working directory. Fails for an invalid URL.
-    pub fn absolute(&self) -> Result<PathBuf, Failure> {
+    pub(crate) fn absolute(&self) -> Result<PathBuf, Failure> {
         let location = Location::parse(&self.backup, CancellationToken::new())?;
         match location.in_bucket() {
             Some(_) => Ok(location.to_string().into()),
@@ -153,11 +153,11 @@ async fn write_one(
 
 impl Backup {
     /// False for the commands that work on stored backups only.
-    pub fn needs_cluster(&self) -> bool {
+    pub(crate) fn needs_cluster(&self) -> bool {
         matches!(self, Self::Save(_) | Self::Schedule(_))
     }
 
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         match self {
             Self::Save(save) => save.run(globals).await,
             Self::Schedule(schedule) => schedule.run(globals).await,

@@ -21,7 +21,7 @@ use super::{
 use crate::{exit::Failure, show};
 
 /// An open backup.
-pub struct Reader {
+pub(crate) struct Reader {
     pub location: Location,
     /// With the packages, also for an encrypted backup.
     pub index: Index,
@@ -34,7 +34,7 @@ pub struct Reader {
 
 impl Reader {
     /// Opens the backup at `location`, or the newest one in it.
-    pub fn open(location: &Location, identities: Identities) -> Result<Self, Failure> {
+    pub(crate) fn open(location: &Location, identities: Identities) -> Result<Self, Failure> {
         let location = catalog::resolve(location)?;
         let (mut index, mut name_key) = (Index::read(&location)?, None);
         if let Some(encrypted) = &index.encrypted {
@@ -52,12 +52,12 @@ impl Reader {
     }
 
     /// Returns the location of the snapshot if it is a local file that is not encrypted.
-    pub fn plain_snapshot(&self) -> Option<Location> {
+    pub(crate) fn plain_snapshot(&self) -> Option<Location> {
         (self.name_key.is_none() && self.location.in_bucket().is_none()).then(|| self.location.join(SNAPSHOT))
     }
 
     /// Verifies every file, and copies the snapshot to `snapshot`. The error names the first bad file.
-    pub fn verify(&self, snapshot: &mut dyn Write) -> Result<(), Failure> {
+    pub(crate) fn verify(&self, snapshot: &mut dyn Write) -> Result<(), Failure> {
         self.copy_snapshot(snapshot)?;
         if self.index.shared.is_some() {
             catalog::shared_files(&self.location, &self.index)?;
@@ -85,7 +85,7 @@ impl Reader {
     }
 
     /// Writes the snapshot to `to`, and verifies it on the way.
-    pub fn copy_snapshot(&self, to: &mut dyn Write) -> Result<(), Failure> {
+    pub(crate) fn copy_snapshot(&self, to: &mut dyn Write) -> Result<(), Failure> {
         let suffix = if self.name_key.is_some() { ENCRYPTED } else { "" };
         let (path, size) = (self.location.join(&format!("{SNAPSHOT}{suffix}")), self.index.snapshot_bytes);
         if copy_snapshot(&path, self.open_sized(&path, size)?, size, to)? != self.index.store {
@@ -95,7 +95,7 @@ impl Reader {
     }
 
     /// Reads a package's manifest, and verifies its digest.
-    pub fn manifest(&self, package: &Package) -> Result<Manifest, Failure> {
+    pub(crate) fn manifest(&self, package: &Package) -> Result<Manifest, Failure> {
         let path = self.blobs.join(&blob_path(MANIFESTS, &package.manifest, self.name_key.as_ref()));
         let bytes = match self.name_key {
             Some(_) => read_limited(&path, self.identities.decrypt(&path)?, MAX_MANIFEST_BYTES)?,
@@ -108,7 +108,7 @@ impl Reader {
     }
 
     /// Writes a package file to `to`, and verifies its size and hash on the way.
-    pub fn copy_file(&self, file: &FileEntry, to: &mut dyn Write) -> Result<(), Failure> {
+    pub(crate) fn copy_file(&self, file: &FileEntry, to: &mut dyn Write) -> Result<(), Failure> {
         let path = self.blobs.join(&blob_path(FILES, &file.blake3, self.name_key.as_ref()));
         let (from, mut hasher) = (self.open_sized(&path, file.size)?, blake3::Hasher::new());
         hasher.update_reader(Tee(from.take(file.size.saturating_add(1)), to)).map_err(of_io(&path))?;
@@ -135,7 +135,7 @@ impl Reader {
 }
 
 /// Copies a native snapshot of `size` bytes, verifies it, and returns its summary. Errors name `path`.
-pub fn copy_snapshot(
+pub(crate) fn copy_snapshot(
     path: &Location,
     from: impl Read,
     size: u64,
@@ -164,7 +164,7 @@ impl<R: Read> Read for Tee<'_, R> {
 }
 
 /// A writer whose errors name its file, so that a full disk is not blamed on the backup.
-pub struct Named<'a, W>(pub W, pub &'a std::path::Path);
+pub(crate) struct Named<'a, W>(pub W, pub &'a std::path::Path);
 
 impl<W: Write> Write for Named<'_, W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {

@@ -41,7 +41,7 @@ encrypted, which metactl backup copy makes from any other.";
 #[derive(Debug, Args)]
 #[command(after_help = ABOUT)]
 #[command(group = ArgGroup::new("target").required(true).multiple(true).args(["config", "sets", "work_dirs"]))]
-pub struct Restore {
+pub(crate) struct Restore {
     #[command(flatten)]
     source: Source,
     #[command(flatten)]
@@ -55,7 +55,7 @@ pub struct Restore {
 }
 
 impl Restore {
-    pub fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) fn run(self, globals: &Globals) -> CommandResult {
         let backup = self.source.open()?;
         let mut warnings = Vec::new();
         if !self.force && !self.work_dirs.is_empty() {

@@ -14,7 +14,7 @@ const DAYS_SINCE_MONDAY: u64 = 3;
 
 /// The flags of the tiers. A backup is kept if any tier keeps it.
 #[derive(Debug, Clone, Copy, Args)]
-pub struct Retention {
+pub(crate) struct Retention {
     /// Number of the newest scheduled backups to keep; at least 1.
     #[arg(long, default_value_t = 24, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     pub keep: u32,
@@ -28,7 +28,7 @@ pub struct Retention {
 
 impl Retention {
     /// Takes the date of each backup, the newest backup first, and returns the indexes of those that are kept.
-    pub fn kept(self, dates_ms: &[u64]) -> BTreeSet<usize> {
+    pub(crate) fn kept(self, dates_ms: &[u64]) -> BTreeSet<usize> {
         let days: Vec<_> = dates_ms.iter().map(|date_ms| date_ms / DAY_MS).collect();
         let weeks: Vec<_> = days.iter().map(|day| (day + DAYS_SINCE_MONDAY) / 7).collect();
         (0..dates_ms.len().min(self.keep as usize))

@@ -47,7 +47,7 @@ const MAX_ATTEMPTS: u32 = 5;
 /// The flags of `backup save`, which `backup schedule` shares.
 #[derive(Debug, Args)]
 #[command(after_help = ABOUT)]
-pub struct Save {
+pub(crate) struct Save {
     #[command(flatten)]
     pub(super) target: Target,
     /// Leave out packages whose files are unavailable, such as LOST ones, instead of failing. The backup lists them.
@@ -63,7 +63,7 @@ enum Outcome {
 }
 
 impl Save {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         write_one(globals, &self.target, async |writer| self.save(globals, writer, false).await).await
     }
 

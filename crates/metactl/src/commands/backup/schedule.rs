@@ -36,7 +36,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(60);
 /// The flags of `backup schedule`.
 #[derive(Debug, Args)]
 #[command(after_help = ABOUT)]
-pub struct Schedule {
+pub(crate) struct Schedule {
     #[command(flatten)]
     save: Save,
     /// Time between the starts of two backups; at least 1s.
@@ -61,7 +61,7 @@ fn interval(text: &str) -> Result<Duration, String> {
 }
 
 impl Schedule {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let shutdown = Shutdown::on_signals(GRACE)?;
         process_kit::service::reload_on_hangup()?;
         let (location, _) = self.save.target.load(&shutdown)?;

@@ -18,7 +18,7 @@ use crate::show;
 
 /// The flags of `backup verify`.
 #[derive(Debug, Args)]
-pub struct Verify {
+pub(crate) struct Verify {
     #[command(flatten)]
     source: Source,
     /// Only read the start of each file, but of every backup in the directory. This needs no identity, and finds files
@@ -28,7 +28,7 @@ pub struct Verify {
 }
 
 impl Verify {
-    pub fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) fn run(self, globals: &Globals) -> CommandResult {
         if self.readable {
             return check_readable(globals, &Location::parse(&self.source.backup, CancellationToken::new())?);
         }

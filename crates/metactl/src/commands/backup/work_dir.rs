@@ -24,7 +24,7 @@ const LOCK: &str = "lock";
 const ROOT: u32 = 0;
 
 /// Fails if a node is running on the directory. Creates nothing.
-pub fn check_stopped(work_dir: &Path) -> Result<(), Failure> {
+pub(crate) fn check_stopped(work_dir: &Path) -> Result<(), Failure> {
     if work_dir.join(LOCK).exists() { lock(work_dir).map(drop) } else { Ok(()) }
 }
 
@@ -34,7 +34,7 @@ fn lock(work_dir: &Path) -> Result<File, Failure> {
 }
 
 /// Restores the packages of a verified backup, and creates the directory if necessary.
-pub fn restore(backup: &Reader, work_dir: &Path) -> Result<(), Failure> {
+pub(crate) fn restore(backup: &Reader, work_dir: &Path) -> Result<(), Failure> {
     let packages = &backup.index.packages;
     let work_dir = &std::path::absolute(work_dir).map_err(at(work_dir))?;
     let created: Vec<&Path> = work_dir.ancestors().take_while(|dir| !dir.exists()).collect();

@@ -35,7 +35,7 @@ The cluster is not secured, and listens only on loopback. The next start in the 
 /// The flags of `cluster local`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Local {
+pub(crate) struct Local {
     /// Flink's binary archive or an unpacked one, which is copied. By default, the first start downloads Flink with pip.
     #[arg(long, value_name = "PATH")]
     flink: Option<PathBuf>,
@@ -48,7 +48,7 @@ pub struct Local {
 }
 
 impl Local {
-    pub fn run(self) -> CommandResult {
+    pub(crate) fn run(self) -> CommandResult {
         let (dir, install_plugin) = (absolute_path(&self.dir), shipped(INSTALL_PLUGIN)?);
         if dir.to_string_lossy().contains(|letter: char| letter.is_whitespace() || letter == ':') {
             return Err(Failure::usage(format!(

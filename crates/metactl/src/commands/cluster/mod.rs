@@ -8,7 +8,7 @@ mod probe;
 mod push;
 mod reconcilers;
 mod restore;
-pub mod scripts;
+pub(crate) mod scripts;
 mod security;
 pub(super) mod setup;
 pub(super) mod site;
@@ -44,7 +44,7 @@ const EXAMPLES: &str = "Examples:
 /// Inspect, set up, secure, resize, upgrade and restore a cluster.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
-pub enum Cluster {
+pub(crate) enum Cluster {
     /// Show whether the cluster is healthy and why not, list its replicas, and count its nodes, packages, runs and jobs.
     Status(Status),
     /// Restore a backup onto the hosts of an installed cluster, or onto empty hosts, over ssh.
@@ -87,7 +87,7 @@ pub enum Cluster {
 
 impl Cluster {
     /// True if the command needs the addresses and the credential of a context.
-    pub fn needs_context(&self) -> bool {
+    pub(crate) fn needs_context(&self) -> bool {
         !matches!(
             self,
             Self::Init(_)
@@ -104,7 +104,7 @@ impl Cluster {
         )
     }
 
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         match self {
             Self::Status(status) => status.run(globals).await,
             Self::Restore(restore) => Box::pin(restore.run(globals)).await,

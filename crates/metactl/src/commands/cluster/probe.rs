@@ -16,7 +16,7 @@ const MAX_BYTES: u64 = 16 << 10;
 
 /// The flags of `cluster probe`.
 #[derive(Debug, Args)]
-pub struct Probe {
+pub(crate) struct Probe {
     /// URL to request, as https://HOST:PORT/PATH.
     pub url: String,
     /// CA bundle to trust [default: the system's CAs]
@@ -28,12 +28,12 @@ pub struct Probe {
 }
 
 impl Probe {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         self.request(globals.command_timeout).await.map(|()| OK)
     }
 
     /// Succeeds if the response has a 2xx status.
-    pub async fn request(&self, timeout: Duration) -> Result<(), Failure> {
+    pub(crate) async fn request(&self, timeout: Duration) -> Result<(), Failure> {
         let options = TlsOptions {
             ca: Setting::new("the CA file", self.trust.clone().unwrap_or_default()),
             ..TlsOptions::default()
@@ -58,7 +58,7 @@ impl Probe {
     }
 
     /// The URL's `HOST:PORT`.
-    pub fn authority(&self) -> &str {
+    pub(crate) fn authority(&self) -> &str {
         self.split().0
     }
 

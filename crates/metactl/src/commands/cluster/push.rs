@@ -23,7 +23,7 @@ It exits 0 only if every host has the files, and every process that runs reports
 /// The flags of `cluster push`.
 #[derive(Debug, Args)]
 #[command(after_help = ABOUT)]
-pub struct Push {
+pub(crate) struct Push {
     /// Maximum time for the processes to report the files [default: 30s]
     #[arg(long, value_name = "TIME", value_parser = duration)]
     timeout: Option<Duration>,
@@ -41,7 +41,7 @@ pub struct Push {
 }
 
 impl Push {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let site = Site::open(&self.site, self.systemd.systemd)?;
         push(&site, globals, (!self.no_wait).then_some(self.timeout.unwrap_or(TIMEOUT)), self.force).await
     }

@@ -13,7 +13,7 @@ use crate::{cli::Globals, exit::Failure, show};
 
 /// Returns the status of every reconciler. A process that cannot be reached adds a warning, so that the rest of the
 /// summary is still printed.
-pub async fn reconcilers(
+pub(crate) async fn reconcilers(
     globals: &Globals,
     view: &View,
     warnings: &mut Vec<String>,
@@ -55,7 +55,7 @@ fn unreachable_warnings(unreachable: &[Unreachable], live: &[Node]) -> Vec<Strin
 }
 
 /// Formats one row. The action counts are totals since the process started; the duration is that of the last pass.
-pub fn reconciler_row(ReconcilerRow { node, result, .. }: &ReconcilerRow) -> Vec<String> {
+pub(crate) fn reconciler_row(ReconcilerRow { node, result, .. }: &ReconcilerRow) -> Vec<String> {
     vec![
         node.clone().unwrap_or_default(),
         result.name.clone(),

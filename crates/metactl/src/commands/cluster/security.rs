@@ -27,7 +27,7 @@ struct Process {
 }
 
 /// The security of every process that responded or is registered.
-pub struct Summary {
+pub(crate) struct Summary {
     processes: Vec<Process>,
     /// `None` if the request has failed, and through a dispatcher, which may not ask.
     store_auth: Option<bool>,
@@ -37,7 +37,7 @@ pub struct Summary {
 
 impl Summary {
     /// Builds the summary from the replicas' responses and the node records.
-    pub async fn collect(
+    pub(crate) async fn collect(
         globals: &Globals,
         store: &RawStore,
         census: &Census,
@@ -76,16 +76,16 @@ impl Summary {
     }
 
     /// Replicas enforce it.
-    pub fn has_node_identity(&self) -> bool {
+    pub(crate) fn has_node_identity(&self) -> bool {
         self.processes.iter().all(|process| process.role != REPLICA || process.status.node_identity)
     }
 
-    pub fn is_secured(&self) -> bool {
+    pub(crate) fn is_secured(&self) -> bool {
         !self.processes.is_empty() && self.processes.iter().all(|process| process.status.secured)
     }
 
     /// Returns the text of the `security:` line.
-    pub fn verdict(&self) -> String {
+    pub(crate) fn verdict(&self) -> String {
         let count =
             |has: fn(&SecurityStatus) -> bool| self.processes.iter().filter(|it| has(&it.status)).count();
         let all = self.processes.len();
@@ -98,7 +98,7 @@ impl Summary {
     }
 
     /// Returns the `security` field of the JSON output.
-    pub fn to_json(&self) -> Value {
+    pub(crate) fn to_json(&self) -> Value {
         let process = |Process { role, name, status, .. }: &Process| {
             json!({
                 "name": name, "role": role, "secured": status.secured, "tls": status.tls.as_deref().unwrap_or("off"),
@@ -110,7 +110,7 @@ impl Summary {
     }
 
     /// Returns the warnings that apply at `now`, in seconds since 1970.
-    pub fn warnings(&self, now: i64) -> Vec<String> {
+    pub(crate) fn warnings(&self, now: i64) -> Vec<String> {
         let isolation = self.processes.iter().filter_map(|process| {
             let reason = show::one_line(process.isolation_warning.as_ref()?);
             Some(format!("node {} does not fully isolate jobs: {reason}", process.name))
@@ -143,7 +143,7 @@ impl Summary {
         ports.into_iter().filter_map(warning).collect()
     }
 
-    pub fn expiries(&self, now: i64) -> Vec<String> {
+    pub(crate) fn expiries(&self, now: i64) -> Vec<String> {
         let is_near = |end: &i64| end.saturating_sub(now) <= WARN_DAYS * DAY_SECONDS;
         let (mut warnings, mut cas) = (Vec::new(), BTreeMap::<i64, Vec<&str>>::new());
         for Process { role, name, status, .. } in &self.processes {

@@ -45,7 +45,7 @@ const MAX_DEPLOYMENT_WARNINGS: usize = 10;
 /// The flags of `cluster status`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Status {
+pub(crate) struct Status {
     /// Exit 0 if the cluster is healthy, 6 if it is degraded, and 3 if it has no quorum or is unavailable.
     #[arg(long)]
     check: bool,
@@ -55,7 +55,7 @@ pub struct Status {
 }
 
 impl Status {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         if globals.endpoints.is_empty() {
             return match Box::pin(Page::through_dispatchers(globals)).await {
                 Ok(page) => self.show(globals, &page),

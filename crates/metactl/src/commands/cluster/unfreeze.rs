@@ -46,7 +46,7 @@ const REPLACED: &str = "the store was restored, and its deployment starts anothe
 /// The flags of `cluster unfreeze`.
 #[derive(Debug, Args)]
 #[command(after_help = ABOUT)]
-pub struct Unfreeze {
+pub(crate) struct Unfreeze {
     /// Continue the unfinished runs and jobs. The jobs are placed and started again, unless their restart strategy is none.
     #[arg(long)]
     resume: bool,
@@ -115,7 +115,7 @@ async fn store_users(globals: &Globals) -> Result<Vec<Right>, Failure> {
 }
 
 impl Unfreeze {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let view = globals
             .client()
             .load_live(

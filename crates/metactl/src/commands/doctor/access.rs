@@ -9,7 +9,7 @@ use crate::client::{RawStore, load_from};
 use crate::{exit::Failure, show};
 
 /// Returns warnings about the teams of deployments and schedules that are missing, and about what exposes a private team.
-pub async fn check_teams(store: &RawStore, view: &View) -> Result<Vec<String>, Failure> {
+pub(crate) async fn check_teams(store: &RawStore, view: &View) -> Result<Vec<String>, Failure> {
     let all = Teams::of(&load_from(store, teams::scope()).await?)?;
     let deployments = view.all::<DeploymentKey>()?.into_iter().filter_map(|(key, record)| {
         let run = record.generation(record.desired)?.run.clone();
@@ -33,7 +33,7 @@ pub async fn check_teams(store: &RawStore, view: &View) -> Result<Vec<String>, F
 }
 
 /// Returns warnings about settings that miss their target.
-pub async fn check_rights(store: &RawStore) -> Result<Vec<String>, Failure> {
+pub(crate) async fn check_rights(store: &RawStore) -> Result<Vec<String>, Failure> {
     let warnings = rights::warnings(&load_from(store, rights::scope()).await?)?;
     Ok(warnings.iter().map(|warning| show::one_line(warning)).collect())
 }

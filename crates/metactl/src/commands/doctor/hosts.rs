@@ -21,7 +21,7 @@ pub(super) enum Unread {
 }
 
 impl Unread {
-    pub fn reason(&self) -> &'static str {
+    pub(crate) fn reason(&self) -> &'static str {
         match self {
             Self::NoDirectory => {
                 "this needs the cluster directory: run the command as the user who has it, or set METASTORE_SECURE_DIR"
@@ -33,7 +33,7 @@ impl Unread {
 }
 
 impl Hosts {
-    pub fn visit(installation: Option<(Site, Vec<Process>)>) -> Result<Self, Unread> {
+    pub(crate) fn visit(installation: Option<(Site, Vec<Process>)>) -> Result<Self, Unread> {
         let (site, listed) = installation.ok_or(Unread::NoDirectory)?;
         if site.systemd.is_none() {
             let uses_scripts = site.home.path.join("secrets").join(inventory::FILE).exists();
@@ -49,7 +49,7 @@ impl Hosts {
     }
 
     /// Names the processes whose hosts have other settings than the cluster directory.
-    pub fn unsaved_configs(&self) -> Result<Vec<String>, String> {
+    pub(crate) fn unsaved_configs(&self) -> Result<Vec<String>, String> {
         let mut unsaved = Vec::new();
         for process in &self.listed {
             let text = self.survey.config_file(process).ok_or_else(|| self.why_unread(process))?;
@@ -61,7 +61,7 @@ impl Hosts {
     }
 
     /// Returns the ids of the jobs whose Flink processes listen outside the range of their nodes.
-    pub fn jobs_outside_range(&self) -> Result<Vec<String>, String> {
+    pub(crate) fn jobs_outside_range(&self) -> Result<Vec<String>, String> {
         let nodes: Vec<_> = self.listed.iter().filter(|process| process.runs_jobs()).collect();
         let of_node = |node: &&Process| {
             let printed = self.survey.host(&node.host).and_then(|host| host.configs.get(&node.kind));

@@ -9,12 +9,12 @@ use crate::commands::maintenance::quorum::Census;
 use crate::exit::Failure;
 
 /// Returns `None` if no job can run, or if a process advertises no host.
-pub fn survival(census: &Census, view: &View) -> Result<Option<Survival>, Failure> {
+pub(crate) fn survival(census: &Census, view: &View) -> Result<Option<Survival>, Failure> {
     Ok(placement(census, view)?.and_then(|placement| placement.survival()))
 }
 
 /// Counts only the processes that are up. Returns `None` if a process advertises no host.
-pub fn placement(census: &Census, view: &View) -> Result<Option<Placement>, Failure> {
+pub(crate) fn placement(census: &Census, view: &View) -> Result<Option<Placement>, Failure> {
     let registered = live(view)?;
     let nodes = || registered.iter().map(|(_, node)| &node.value);
     let placement = || {

@@ -60,7 +60,7 @@ Without endpoints, the command reads through a dispatcher, which requires the ro
 /// Check that all records are consistent, and that every package has an intact copy.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Doctor {
+pub(crate) struct Doctor {
     /// Check the list for going to production instead of the records. Exits 1 if an item fails.
     #[arg(long)]
     production: bool,
@@ -70,7 +70,7 @@ pub struct Doctor {
 }
 
 impl Doctor {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let store = &globals.client().raw_store().await?;
         if self.production {
             return Box::pin(production::run(globals, store, self.backups.as_deref())).await;

@@ -53,7 +53,7 @@ const UNRELATED: [&str; 14] = [
 const MAX_COMPACTIONS: u32 = 3;
 
 /// Checks every invariant. Returns the violations, and a view of the resident kinds.
-pub async fn check(store: &RawStore) -> Result<(Vec<Violation>, View), Failure> {
+pub(crate) async fn check(store: &RawStore) -> Result<(Vec<Violation>, View), Failure> {
     let at = At::now(store).await?;
     let resident = at.all(&resident_ranges()).await?;
     let mut violations = check_against(at, &resident, &[]).await?;

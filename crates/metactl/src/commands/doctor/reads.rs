@@ -15,18 +15,18 @@ const PAGE_KEYS: i64 = 2_000;
 /// The batches of single keys that are in flight together.
 const CONCURRENT_BATCHES: usize = 4;
 
-pub type Records = Vec<Arc<KeyValue>>;
+pub(crate) type Records = Vec<Arc<KeyValue>>;
 
 /// The store at one revision.
 #[derive(Clone, Copy)]
-pub struct At<'a> {
+pub(crate) struct At<'a> {
     pub store: &'a RawStore,
     pub revision: Revision,
 }
 
 impl<'a> At<'a> {
     /// Selects the current revision, with a linearizable read.
-    pub async fn now(store: &'a RawStore) -> Result<Self, Failure> {
+    pub(crate) async fn now(store: &'a RawStore) -> Result<Self, Failure> {
         let revision = crate::client::load_from(store, records::Scope::nodes()).await?.revision();
         Ok(Self { store, revision })
     }
@@ -40,7 +40,7 @@ impl<'a> At<'a> {
     }
 
     /// Returns the first page of a range, and the rest of the range.
-    pub async fn page(self, range: &KeyRange) -> Result<(Records, Option<KeyRange>), Failure> {
+    pub(crate) async fn page(self, range: &KeyRange) -> Result<(Records, Option<KeyRange>), Failure> {
         let after = |reply: &RangeReply| {
             let last = reply.kvs.last().filter(|_| reply.more)?;
             Some(KeyRange::between([&last.key[..], b"\0"].concat(), range.end.clone()))
@@ -68,7 +68,7 @@ impl<'a> At<'a> {
     }
 
     /// Returns all records of the ranges.
-    pub async fn all(self, ranges: &[KeyRange]) -> Result<Records, Failure> {
+    pub(crate) async fn all(self, ranges: &[KeyRange]) -> Result<Records, Failure> {
         let (mut records, mut pending) = (Vec::new(), ranges.to_vec());
         while let Some(range) = pending.pop() {
             let (page, rest) = self.page(&range).await?;
@@ -79,7 +79,7 @@ impl<'a> At<'a> {
     }
 
     /// Returns the records of the keys that exist.
-    pub async fn keys(self, keys: &[String]) -> Result<Records, Failure> {
+    pub(crate) async fn keys(self, keys: &[String]) -> Result<Records, Failure> {
         let request = |key: &String| RangeRequest {
             range: KeyRange::one(key.clone()),
             revision: self.revision,
@@ -91,7 +91,7 @@ impl<'a> At<'a> {
     }
 
     /// Returns the current number of keys with these prefixes.
-    pub async fn count(self, prefixes: &[&'static str]) -> Result<u64, Failure> {
+    pub(crate) async fn count(self, prefixes: &[&'static str]) -> Result<u64, Failure> {
         let request =
             |prefix: &&'static str| RangeRequest { count_only: true, ..RangeRequest::prefix(*prefix) };
         let replies = self.read(prefixes.iter().map(request).collect()).await?;

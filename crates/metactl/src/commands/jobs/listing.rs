@@ -25,7 +25,7 @@ const TERMINAL_ROWS: usize = 50;
 /// The flags that select runs or jobs.
 #[derive(Debug, Args)]
 #[group(skip)]
-pub struct Filters {
+pub(crate) struct Filters {
     /// Select by the job's state, such as RUNNING or FAILED.
     #[arg(long, value_parser = parse_state)]
     state: Option<JobState>,
@@ -58,7 +58,7 @@ fn parse_name(name: &str) -> Result<String, &'static str> {
 /// The flags of both lists.
 #[derive(Debug, Args)]
 #[group(skip)]
-pub struct ListOptions {
+pub(crate) struct ListOptions {
     #[command(flatten)]
     filters: Filters,
     /// Show only the newest N rows; 0 shows all [default: 50 in a table on a terminal, otherwise all]
@@ -77,13 +77,13 @@ pub(super) enum Time {
 }
 
 impl Time {
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let ago = || duration(text).map(|age| Self::Ago(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)));
         let time = parse_time(text).map(Self::At).or_else(|_| ago());
         time.map_err(|_| "expected an age such as 2h, or a time such as 2026-01-31T12:00:00Z".to_owned())
     }
 
-    pub fn resolve(self, now_ms: u64) -> u64 {
+    pub(crate) fn resolve(self, now_ms: u64) -> u64 {
         match self {
             Self::At(at_ms) => at_ms,
             Self::Ago(age_ms) => now_ms.saturating_sub(age_ms),
@@ -92,7 +92,7 @@ impl Time {
 }
 
 /// How a list prints its rows.
-pub struct Layout {
+pub(crate) struct Layout {
     pub kind: Kind,
     pub columns: &'static [&'static str],
     /// The columns that a narrow terminal may omit, least important first.
@@ -103,7 +103,7 @@ pub struct Layout {
 
 impl ListOptions {
     /// Prints the list. `is_completed` selects runs by their status.
-    pub async fn print(
+    pub(crate) async fn print(
         &self,
         globals: &Globals,
         layout: &Layout,
@@ -145,7 +145,7 @@ impl ListOptions {
 
 impl Filters {
     /// Returns the conditions, with ages counted from now.
-    pub fn resolve(&self) -> Filter {
+    pub(crate) fn resolve(&self) -> Filter {
         let now_ms = show::now_ms();
         Filter {
             state: self.state,
@@ -160,7 +160,7 @@ impl Filters {
 }
 
 /// Returns the last cells of both tables: the age, the labels and the reason.
-pub fn common_cells(view: &View, row: &Row) -> [String; 3] {
+pub(crate) fn common_cells(view: &View, row: &Row) -> [String; 3] {
     let labels = super::report::pairs(&row.labels());
     [show::age(row.admitted_at_ms()), labels.join(","), row.reason(view, show::now_ms()).unwrap_or_default()]
 }

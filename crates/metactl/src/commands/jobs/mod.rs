@@ -1,14 +1,14 @@
 //! Implements the commands of runs, jobs, deployments and schedules.
 
-pub mod apply;
-pub mod deployment;
+pub(crate) mod apply;
+pub(crate) mod deployment;
 mod files;
-pub mod job;
+pub(crate) mod job;
 mod job_file;
 mod listing;
-pub mod logs;
+pub(crate) mod logs;
 pub(super) mod outage;
 pub(super) mod report;
 pub(super) mod request_id;
-pub mod run;
-pub mod schedule;
+pub(crate) mod run;
+pub(crate) mod schedule;

@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// True for the commands that use the last known records during an outage.
-pub fn accepts_stale(matches: &ArgMatches) -> bool {
+pub(crate) fn accepts_stale(matches: &ArgMatches) -> bool {
     let Some((subject, below)) = matches.subcommand() else { return false };
     matches!(
         (subject, below.subcommand_name().unwrap_or_default()),
@@ -36,7 +36,7 @@ async fn through_dispatchers(globals: &Globals) -> Result<Globals, Failure> {
 }
 
 /// Returns the settings for a second try of a command that has not reached the store, if a dispatcher confirms an outage.
-pub async fn second_try(globals: &Globals, failure: Failure) -> Result<Globals, Failure> {
+pub(crate) async fn second_try(globals: &Globals, failure: Failure) -> Result<Globals, Failure> {
     match through_dispatchers(globals).await {
         Ok(globals) if report(&globals).await.is_some() => Ok(globals),
         Ok(_) => Err(failure),
@@ -45,7 +45,7 @@ pub async fn second_try(globals: &Globals, failure: Failure) -> Result<Globals, 
 }
 
 /// Names the outage as the cause of a failure, which by itself blames one replica.
-pub async fn explained(globals: &Globals, failure: Failure) -> Failure {
+pub(crate) async fn explained(globals: &Globals, failure: Failure) -> Failure {
     match report(globals).await {
         Some(_) => failure.with_context("the store is unavailable (see metactl cluster status)"),
         None => failure,
@@ -53,7 +53,7 @@ pub async fn explained(globals: &Globals, failure: Failure) -> Failure {
 }
 
 /// Says how to see the jobs of a cluster of which no replica responds. A single address without TLS is more likely to be wrong.
-pub fn with_hint(globals: &Globals, failure: Failure) -> Failure {
+pub(crate) fn with_hint(globals: &Globals, failure: Failure) -> Failure {
     let may_be_wrong = globals.endpoints.len() < 2 && !globals.tls.is_configured();
     if may_be_wrong || !globals.dispatchers.is_empty() {
         return failure;
@@ -66,7 +66,7 @@ pub fn with_hint(globals: &Globals, failure: Failure) -> Failure {
 }
 
 /// Returns the nodes' report, if a dispatcher responds and cannot read the store either.
-pub async fn report(globals: &Globals) -> Option<OutageReport> {
+pub(crate) async fn report(globals: &Globals) -> Option<OutageReport> {
     let globals = Globals { accepts_stale: false, ..through_dispatchers(globals).await.ok()? };
     if globals.dispatchers.is_empty() {
         return None;
@@ -75,7 +75,7 @@ pub async fn report(globals: &Globals) -> Option<OutageReport> {
 }
 
 /// Ends a command. If it has used stale records, this says what still runs, and fails.
-pub async fn conclude(globals: &Globals, result: CommandResult) -> CommandResult {
+pub(crate) async fn conclude(globals: &Globals, result: CommandResult) -> CommandResult {
     let Some(age_ms) = globals.staleness.age_ms() else { return result };
     if result.as_ref().is_err_and(|failure| failure.code == PIPE_CLOSED) {
         return result;
@@ -106,7 +106,7 @@ fn summary(report: &OutageReport) -> String {
 }
 
 /// Prints the running jobs, for `cluster status`.
-pub fn print(report: &OutageReport) -> io::Result<()> {
+pub(crate) fn print(report: &OutageReport) -> io::Result<()> {
     show::line("")?;
     show::line(format_args!(
         "the store has been unavailable for at least {}",
@@ -131,7 +131,7 @@ pub fn print(report: &OutageReport) -> io::Result<()> {
 }
 
 /// Implements `cluster status` if no replica can be asked. Returns `None` unless there is an outage.
-pub async fn status_without_store(globals: &Globals) -> Option<Failure> {
+pub(crate) async fn status_without_store(globals: &Globals) -> Option<Failure> {
     let report = report(globals).await?;
     let printed = if globals.json() { show::json_line(&json!({ "outage": report })) } else { print(&report) };
     Some(printed.map_or_else(Into::into, |()| Failure::unavailable("the store is unavailable")))

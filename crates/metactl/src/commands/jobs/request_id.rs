@@ -5,7 +5,7 @@ use serde::Serialize;
 
 /// The flag `--request-id`.
 #[derive(Debug, Clone, Args)]
-pub struct RequestId {
+pub(crate) struct RequestId {
     /// Idempotency key: the same command with the same key takes effect only once [default: random]
     #[arg(long, value_name = "ID", value_parser = parse)]
     request_id: Option<String>,
@@ -22,13 +22,13 @@ fn parse(id: &str) -> Result<String, &'static str> {
 impl RequestId {
     /// Returns the id of a request. A dispatcher compares only ids, so this one ends in a digest of the `change`. A script
     /// can therefore give all its commands the same key.
-    pub fn of(&self, change: &impl Serialize) -> String {
+    pub(crate) fn of(&self, change: &impl Serialize) -> String {
         let digest = blake3::hash(crate::show::json(change).to_string().as_bytes()).to_hex();
         format!("{}.{}", self.request_id.as_ref().unwrap_or(&self.random), &digest[..12])
     }
 
     /// Adds the id of `action` to its query.
-    pub fn add_to(&self, mut query: Query, action: &impl Serialize) -> Query {
+    pub(crate) fn add_to(&self, mut query: Query, action: &impl Serialize) -> Query {
         query.push(("request-id", Some(self.of(&(action, &query)))));
         query
     }

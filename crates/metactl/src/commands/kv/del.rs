@@ -25,7 +25,7 @@ A range that includes Metastore's own records is rejected with exit code 4, unle
 /// Delete a key or a range of keys.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Del {
+pub(crate) struct Del {
     #[command(flatten)]
     keys: Keys,
     /// Print the deleted keys and values.
@@ -40,7 +40,7 @@ pub struct Del {
 }
 
 impl Del {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let store = Store::connect(globals).await?;
         let range = self.keys.range();
         let request = DeleteRangeRequest { range, prev_kv: self.prev_kv };

@@ -24,7 +24,7 @@ A missing key prints nothing and exits 0; with --fail it exits 5.";
 /// Read a key or a range of keys.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Get {
+pub(crate) struct Get {
     #[command(flatten)]
     keys: Keys,
     /// Maximum number of keys to return; 0 means no limit.
@@ -78,7 +78,7 @@ enum Consistency {
 }
 
 impl Get {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let store = Store::connect(globals).await?;
         let request = range_request_to_wire(self.request());
         let reply = store.call("", store.kv().range(request)).await?;

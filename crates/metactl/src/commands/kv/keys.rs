@@ -5,7 +5,7 @@ use meta_types::KeyRange;
 
 /// A key or a range.
 #[derive(Debug, Args)]
-pub struct Keys {
+pub(crate) struct Keys {
     /// Key, or the first key of a range.
     pub key: String,
     /// End of the range (exclusive).
@@ -20,7 +20,7 @@ pub struct Keys {
 
 impl Keys {
     /// Converts the arguments to etcd's range encoding.
-    pub fn range(&self) -> KeyRange {
+    pub(crate) fn range(&self) -> KeyRange {
         let key = self.key.clone();
         match (self.prefix, self.from_key, &self.range_end) {
             (true, ..) => KeyRange::prefix(key),

@@ -24,7 +24,7 @@ const EXAMPLES: &str = "Examples:
 /// Manage leases. A key that is attached to a lease is deleted when the lease expires.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
-pub enum Lease {
+pub(crate) enum Lease {
     /// Create a lease and print its id.
     Grant {
         /// Time to live in seconds. The lease expires after this long without a keep-alive.
@@ -60,7 +60,7 @@ pub enum Lease {
 }
 
 impl Lease {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let store = Store::connect(globals).await?;
         match self {
             Self::Grant { ttl } => grant(globals, &store, ttl).await,

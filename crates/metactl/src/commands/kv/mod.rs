@@ -1,10 +1,10 @@
 //! Implements the commands that read and write keys and leases.
 
-pub mod del;
-pub mod get;
+pub(crate) mod del;
+pub(crate) mod get;
 pub(super) mod keys;
-pub mod lease;
-pub mod mirror;
-pub mod put;
-pub mod txn;
-pub mod watch;
+pub(crate) mod lease;
+pub(crate) mod mirror;
+pub(crate) mod put;
+pub(crate) mod txn;
+pub(crate) mod watch;

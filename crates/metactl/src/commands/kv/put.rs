@@ -23,7 +23,7 @@ const EXAMPLES: &str = "Examples:
 /// Write a key.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Put {
+pub(crate) struct Put {
     /// Key to write.
     key: String,
     /// Value to write [default: read from stdin]
@@ -44,7 +44,7 @@ pub struct Put {
 }
 
 impl Put {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let value = match self.value {
             Some(value) => value.into_bytes(),
             None if self.ignore_value => Vec::new(),

@@ -25,10 +25,10 @@ Example:
 /// Run a transaction that is read from stdin.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub struct TxnCommand {}
+pub(crate) struct TxnCommand {}
 
 impl TxnCommand {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let mut bytes = Vec::new();
         std::io::stdin().lock().read_to_end(&mut bytes)?;
         let text =

@@ -28,7 +28,7 @@ const RECONNECT: Policy = Policy::new(Duration::from_millis(200), Duration::from
 /// Stream the changes of a key or a range of keys.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Watch {
+pub(crate) struct Watch {
     #[command(flatten)]
     keys: Keys,
     /// Revision to start at; 0 watches only future changes.
@@ -41,7 +41,7 @@ pub struct Watch {
 
 impl Watch {
     /// Watches until it is interrupted. If the replica fails, it reconnects and resumes after the last printed change.
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let mut from = self.rev;
         let mut backoff = RECONNECT.start();
         loop {

@@ -20,7 +20,7 @@ CORRUPT means that the replicas' states differ and no majority agrees. Compare t
 /// List and clear the alarms that block writes.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
-pub enum Alarm {
+pub(crate) enum Alarm {
     /// List the active alarms.
     List,
     /// Clear all alarms, except those that clear automatically.
@@ -28,7 +28,7 @@ pub enum Alarm {
 }
 
 impl Alarm {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let store = Store::connect(globals).await?;
         let raised = send(&store, AlarmAction::Get, &pb::AlarmMember::default()).await?;
         if matches!(self, Self::List) {
@@ -43,7 +43,7 @@ impl Alarm {
 }
 
 /// Sends an alarm request, and returns the alarms that it listed or changed.
-pub async fn send(
+pub(crate) async fn send(
     store: &Store,
     action: AlarmAction,
     alarm: &pb::AlarmMember,

@@ -17,13 +17,13 @@ use crate::{
 #[command(after_help = "Examples:
   metactl compact          discard all history
   metactl compact 120000")]
-pub struct Compact {
+pub(crate) struct Compact {
     /// Oldest revision that stays readable [default: the current revision]
     revision: Option<i64>,
 }
 
 impl Compact {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let store = Store::connect(globals).await?;
         let revision = match self.revision {
             Some(revision) => revision,

@@ -20,7 +20,7 @@ use crate::{
   metactl del secret && metactl compact && metactl defrag --cluster
 
 Replicas are defragmented one at a time. If one fails, the command continues with the next, and fails at the end.")]
-pub struct Defrag {
+pub(crate) struct Defrag {
     #[command(flatten)]
     replicas: Replicas,
     /// How long to wait for each replica. One that takes longer finishes in the background.
@@ -29,7 +29,7 @@ pub struct Defrag {
 }
 
 impl Defrag {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let mut patient = globals.clone();
         patient.command_timeout = self.wait;
         let mut code = OK;

@@ -34,7 +34,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Query individual replicas for their status, health or keyspace hash.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
-pub enum Endpoint {
+pub(crate) enum Endpoint {
     /// Show each replica's version, database size, leadership and Raft progress.
     Status(Replicas),
     /// Check that each replica serves a linearizable read.
@@ -58,14 +58,14 @@ pub enum Endpoint {
 
 /// The flag that selects the replicas to query.
 #[derive(Debug, Args)]
-pub struct Replicas {
+pub(crate) struct Replicas {
     /// Use every member of the cluster, not only those in --endpoints.
     #[arg(long)]
     cluster: bool,
 }
 
 impl Endpoint {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         match self {
             Self::Status(replicas) => status(globals, &replicas.endpoints(globals).await?).await,
             Self::Health { replicas, wait } => health(globals, &replicas, wait).await,

@@ -24,7 +24,7 @@ A new member joins as a learner, and is promoted to a voter automatically once i
 /// Manage the members of the store.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
-pub enum Member {
+pub(crate) enum Member {
     /// List the members.
     List,
     /// Add a member, and print the command that starts its replica.
@@ -51,7 +51,7 @@ pub enum Member {
 
 /// The flags of `member add`.
 #[derive(Debug, Args)]
-pub struct Add {
+pub(crate) struct Add {
     /// Name of the new replica (its node.name).
     name: String,
     /// Peer address at which the other replicas will reach it.
@@ -63,7 +63,7 @@ pub struct Add {
 }
 
 impl Member {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let members = Members::load(globals).await?;
         let store = &members.store;
         let (message, left) = match self {
@@ -127,7 +127,7 @@ impl Add {
 }
 
 /// The member list, with the connection that it was read through.
-pub struct Members {
+pub(crate) struct Members {
     /// The replica that served the list.
     pub store: Store,
     /// The members, ordered by id.
@@ -137,7 +137,7 @@ pub struct Members {
 
 impl Members {
     /// Reads the member list linearizably, which needs a quorum.
-    pub async fn load(globals: &Globals) -> Result<Self, Failure> {
+    pub(crate) async fn load(globals: &Globals) -> Result<Self, Failure> {
         let store = Store::connect(globals).await?;
         let request = pb::MemberListRequest { linearizable: true };
         let reply = store.call("", store.cluster().member_list(request)).await?;
@@ -145,13 +145,13 @@ impl Members {
     }
 
     /// The id of the cluster that served the list.
-    pub fn cluster_id(&self) -> u64 {
+    pub(crate) fn cluster_id(&self) -> u64 {
         self.header.map_or(0, |header| header.cluster_id)
     }
 
     /// Finds a member by name, by hexadecimal id or by peer address. The store knows no name of a member that has not
     /// started, so the cluster directory is asked for its address.
-    pub fn find(&self, text: &str) -> Result<&pb::Member, Failure> {
+    pub(crate) fn find(&self, text: &str) -> Result<&pb::Member, Failure> {
         // An empty variable must not select a member that has no name yet.
         let by_name = self.all.iter().find(|member| !text.is_empty() && member.name == text);
         let id = u64::from_str_radix(text.trim_start_matches("0x"), 16).ok();

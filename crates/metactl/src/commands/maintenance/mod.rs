@@ -1,10 +1,10 @@
 //! Implements the commands that inspect and maintain the store's members.
 
-pub mod alarm;
-pub mod compact;
-pub mod defrag;
-pub mod endpoint;
-pub mod member;
-pub mod move_leader;
+pub(crate) mod alarm;
+pub(crate) mod compact;
+pub(crate) mod defrag;
+pub(crate) mod endpoint;
+pub(crate) mod member;
+pub(crate) mod move_leader;
 pub(super) mod quorum;
-pub mod snapshot;
+pub(crate) mod snapshot;

@@ -16,13 +16,13 @@ use crate::{
 /// Transfer leadership to another member. The endpoints need not include the current leader.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  metactl move-leader r2")]
-pub struct MoveLeader {
+pub(crate) struct MoveLeader {
     /// Name or hexadecimal id of the new leader.
     to: String,
 }
 
 impl MoveLeader {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let members = Members::load(globals).await?;
         let to = members.find(&self.to)?;
         let status_response = status_of(globals, &members.store.endpoint).await?;

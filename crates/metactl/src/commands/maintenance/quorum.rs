@@ -22,7 +22,7 @@ const SETTINGS_HEADER: &str = "metastore-settings";
 
 /// The members, and which of them respond. Needs no quorum.
 #[derive(Default)]
-pub struct Census {
+pub(crate) struct Census {
     /// Each member with its status, by name.
     pub members: Vec<(pb::Member, Result<pb::StatusResponse, Failure>)>,
     /// The security of each member that responded, by id. A real etcd does not report it.
@@ -37,7 +37,7 @@ pub struct Census {
 
 impl Census {
     /// Reads one replica's own member list and asks all members concurrently.
-    pub async fn take(globals: &Globals) -> Result<Self, Failure> {
+    pub(crate) async fn take(globals: &Globals) -> Result<Self, Failure> {
         if globals.endpoints.is_empty() {
             return Ok(Self::of_dispatcher(globals.client().store_members().await?.members));
         }
@@ -92,7 +92,7 @@ impl Census {
     }
 
     /// Takes what a dispatcher has collected.
-    pub fn of_dispatcher(rows: Vec<StoreMember>) -> Self {
+    pub(crate) fn of_dispatcher(rows: Vec<StoreMember>) -> Self {
         let mut census = Self::default();
         for row in rows {
             let (id, is_learner) = (row.id, !row.is_voter);
@@ -125,12 +125,12 @@ impl Census {
     }
 
     /// Returns the store's health. `serves` is whether a linearizable read succeeded.
-    pub fn verdict(&self, serves: bool) -> Quorum {
+    pub(crate) fn verdict(&self, serves: bool) -> Quorum {
         Quorum::of(&self.replicas(serves), serves)
     }
 
     /// Returns each member, and why it is down or cannot serve.
-    pub fn replicas(&self, serves: bool) -> Vec<Replica> {
+    pub(crate) fn replicas(&self, serves: bool) -> Vec<Replica> {
         let replica = |(member, status): &(pb::Member, Result<pb::StatusResponse, Failure>)| {
             // A member that rejects the request, for example for lack of a login, is up.
             let error = status.as_ref().err().filter(|failure| failure.is_server_specific());
@@ -161,12 +161,12 @@ fn listed_address(member: &pb::Member) -> Option<&str> {
 }
 
 /// Requests one replica's status, which needs no quorum.
-pub async fn status_of(globals: &Globals, endpoint: &str) -> Result<pb::StatusResponse, Failure> {
+pub(crate) async fn status_of(globals: &Globals, endpoint: &str) -> Result<pb::StatusResponse, Failure> {
     request_status(globals, endpoint).await.map(Response::into_inner)
 }
 
 /// Requests how one replica is secured, which needs no quorum.
-pub async fn security_at(globals: &Globals, endpoint: &str) -> Result<SecurityStatus, Failure> {
+pub(crate) async fn security_at(globals: &Globals, endpoint: &str) -> Result<SecurityStatus, Failure> {
     Ok(security_of(&request_status(globals, endpoint).await?).unwrap_or_default())
 }
 
@@ -191,7 +191,7 @@ fn rejected_work_of(response: &Response<pb::StatusResponse>) -> Option<String> {
 }
 
 /// Returns one replica's local member list, which needs no quorum and may be stale.
-pub async fn local_members(globals: &Globals) -> Result<Vec<pb::Member>, Failure> {
+pub(crate) async fn local_members(globals: &Globals) -> Result<Vec<pb::Member>, Failure> {
     let store = Store::connect(globals).await?;
     let request = pb::MemberListRequest { linearizable: false };
     Ok(store.call("", store.cluster().member_list(request)).await?.members)

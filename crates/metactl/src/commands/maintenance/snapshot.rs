@@ -35,7 +35,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Save, verify and restore snapshots of the store.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
-pub enum Snapshot {
+pub(crate) enum Snapshot {
     /// Save a consistent snapshot to a file while the store keeps serving.
     Save {
         /// File to write, with mode 0600. It appears only once the snapshot is complete and verified.
@@ -55,7 +55,7 @@ pub enum Snapshot {
 
 /// The format of a snapshot file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Format {
+pub(crate) enum Format {
     /// Metastore's own format
     Native,
     /// etcd's format, which etcdutl can also restore
@@ -83,7 +83,7 @@ impl Format {
 
 /// The flags of `snapshot restore`.
 #[derive(Debug, Args)]
-pub struct Restore {
+pub(crate) struct Restore {
     /// Snapshot file in either format, or the data directory of a stopped etcd.
     file: PathBuf,
     #[command(flatten)]
@@ -101,7 +101,7 @@ pub struct Restore {
 
 /// The flags that are passed to `metastored restore`.
 #[derive(Debug, Args)]
-pub struct ReplicaFlags {
+pub(crate) struct ReplicaFlags {
     /// Config file of the replica.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -115,7 +115,7 @@ pub struct ReplicaFlags {
 }
 
 impl Snapshot {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         match self {
             Self::Save { file, format } => save(globals, &file, format).await,
             Self::Status { file } => print(globals, &file, &read(&file)?),
@@ -152,7 +152,7 @@ async fn receive(store: &Store, format: Option<Format>, out: &mut File, path: &P
 }
 
 /// A snapshot that is being received. It shows its progress on a terminal.
-pub struct Download<'a> {
+pub(crate) struct Download<'a> {
     store: &'a Store,
     format: Option<Format>,
     stream: tonic::Streaming<pb::SnapshotResponse>,
@@ -164,7 +164,7 @@ pub struct Download<'a> {
 
 impl<'a> Download<'a> {
     /// Requests a snapshot. Without a `format`, it asks for the native one and accepts either.
-    pub async fn start(store: &'a Store, format: Option<Format>) -> Result<Self, Failure> {
+    pub(crate) async fn start(store: &'a Store, format: Option<Format>) -> Result<Self, Failure> {
         let mut request = tonic::Request::new(pb::SnapshotRequest {});
         let asked = MetadataValue::from_static(format.unwrap_or(Format::Native).name());
         request.metadata_mut().insert(FORMAT_HEADER, asked);
@@ -173,7 +173,7 @@ impl<'a> Download<'a> {
     }
 
     /// Returns the next chunk, or `None` at the end.
-    pub async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
         let (store, next) = (self.store, tokio::time::timeout(STALL_TIMEOUT, self.stream.message()).await);
         let stalled = |_| {
             Failure::unavailable(format!(
@@ -251,17 +251,17 @@ impl Restore {
 
 impl ReplicaFlags {
     /// True if a config file or a key is given.
-    pub fn names_a_replica(&self) -> bool {
+    pub(crate) fn names_a_replica(&self) -> bool {
         self.config.is_some() || !self.sets.is_empty()
     }
 
     /// The replica's config file, if one is given.
-    pub fn config(&self) -> Option<&Path> {
+    pub(crate) fn config(&self) -> Option<&Path> {
         self.config.as_deref()
     }
 
     /// Builds the `metastored restore` command for a snapshot file, and executes it with `run`.
-    pub fn restore<T>(
+    pub(crate) fn restore<T>(
         &self,
         file: &Path,
         run: impl FnOnce(&mut Command) -> std::io::Result<T>,
@@ -288,7 +288,7 @@ impl ReplicaFlags {
 }
 
 /// Returns the `metastored` next to this program, or else the one in `PATH`.
-pub fn metastored() -> PathBuf {
+pub(crate) fn metastored() -> PathBuf {
     let name = format!("metastored{}", std::env::consts::EXE_SUFFIX);
     let beside = std::env::current_exe().ok().map(|own| own.with_file_name(&name));
     beside.filter(|path| path.exists()).unwrap_or_else(|| name.into())

@@ -37,7 +37,7 @@ const MAX_COMMON_CAPABILITIES: usize = 4;
 
 /// The flags of `node list`.
 #[derive(Debug, Args)]
-pub struct List {
+pub(crate) struct List {
     /// Also list the nodes that have stopped or were lost in the last 24 hours.
     #[arg(short, long, conflicts_with = "state")]
     all: bool,
@@ -55,7 +55,7 @@ pub struct List {
 }
 
 impl List {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         self.watch.run(globals, async || self.frame(globals).await).await
     }
 

@@ -19,7 +19,7 @@ use crate::{
 /// List dispatchers and nodes, and cordon or drain nodes.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
-pub enum Node {
+pub(crate) enum Node {
     /// List the live dispatchers and nodes.
     List(List),
     /// Stop placing jobs on nodes. Their running jobs stay.
@@ -64,7 +64,7 @@ packages, and the node keeps its own copies.";
 
 /// The flags of `node drain`.
 #[derive(Debug, Args)]
-pub struct Drain {
+pub(crate) struct Drain {
     /// Name of the node.
     node: String,
     /// Let batch jobs finish for up to this time before they are moved. Deployments and streaming jobs move at once.
@@ -79,7 +79,7 @@ pub struct Drain {
 }
 
 impl Node {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         match self {
             Self::List(list) => list.run(globals).await,
             Self::Drain(drain) => drain.run(globals).await,

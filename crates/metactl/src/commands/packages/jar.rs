@@ -22,7 +22,7 @@ const EXAMPLES: &str = "Examples:
 /// Manage uploaded JARs. An uploaded JAR stays until it is deleted, and any number of runs can use its id.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
-pub enum Jar {
+pub(crate) enum Jar {
     /// List the uploaded JARs, newest first.
     List(Selection),
     /// Upload a JAR and print its id. Each upload gets a new id.
@@ -38,7 +38,7 @@ pub enum Jar {
 }
 
 impl Jar {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         match self {
             Self::List(selection) => {
                 selection.watch.run(globals, async || list(globals, &selection).await).await

@@ -1,5 +1,5 @@
 //! Implements the commands of packages and uploaded JARs.
 
-pub mod icp;
-pub mod jar;
+pub(crate) mod icp;
+pub(crate) mod jar;
 mod selection;

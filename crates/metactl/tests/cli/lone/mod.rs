@@ -8,12 +8,12 @@ use process_kit::Shutdown;
 use tempfile::TempDir;
 
 /// Starts the replica, and waits until it serves. Dropping the returned `TempDir` deletes its data.
-pub async fn replica() -> (TempDir, Replica) {
+pub(crate) async fn replica() -> (TempDir, Replica) {
     replica_with(|_| ()).await
 }
 
 /// Like [`replica`], but `change` edits the options first.
-pub async fn replica_with(change: impl FnOnce(&mut ReplicaOptions)) -> (TempDir, Replica) {
+pub(crate) async fn replica_with(change: impl FnOnce(&mut ReplicaOptions)) -> (TempDir, Replica) {
     let dir = tempfile::tempdir().unwrap();
     let any_port = testkit::own_port();
     let mut options = ReplicaOptions {

@@ -13,7 +13,7 @@ const FLAG: &str = "--auth-token";
 const SYNTAX: &str = "simple, or jwt,sign-method=METHOD,priv-key=FILE[,pub-key=FILE][,ttl=DURATION]";
 
 /// Reads `--auth-token` and `--auth-token-ttl`.
-pub fn options(settings: &Settings) -> Result<AuthOptions, ConfigError> {
+pub(crate) fn options(settings: &Settings) -> Result<AuthOptions, ConfigError> {
     let mut options = AuthOptions::default();
     let mut parts = settings.text(FLAG).split(',');
     match parts.next() {

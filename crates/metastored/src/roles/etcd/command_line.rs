@@ -6,7 +6,7 @@ use super::flags::{Flag, find, nearest};
 use super::settings::{Settings, Source};
 
 /// Parses the arguments after `metastored etcd`.
-pub fn read(words: &[String]) -> Result<Settings, ConfigError> {
+pub(crate) fn read(words: &[String]) -> Result<Settings, ConfigError> {
     let mut settings = Settings::default();
     let mut words = words.iter();
     while let Some(word) = words.next() {

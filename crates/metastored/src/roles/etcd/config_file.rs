@@ -21,10 +21,10 @@ const SECTIONS: [&str; 7] = [
 ];
 
 /// The flag and the variable that select the config file.
-pub const NAMED_BY: [&str; 2] = ["--config-file", "ETCD_CONFIG_FILE"];
+pub(crate) const NAMED_BY: [&str; 2] = ["--config-file", "ETCD_CONFIG_FILE"];
 
 /// The config file, if flags or variables name one.
-pub fn named(given: &Settings, variables: &[(String, String)]) -> Option<PathBuf> {
+pub(crate) fn named(given: &Settings, variables: &[(String, String)]) -> Option<PathBuf> {
     let [flag, variable] = NAMED_BY;
     let by_variable = || variables.iter().find(|(name, _)| name == variable).map(|(_, value)| value.as_str());
     let file = given
@@ -36,7 +36,7 @@ pub fn named(given: &Settings, variables: &[(String, String)]) -> Option<PathBuf
 }
 
 /// Adds the file's values to `settings`, and a note for each key that it ignores.
-pub fn read(path: &Path, settings: &mut Settings) -> Result<(), ConfigError> {
+pub(crate) fn read(path: &Path, settings: &mut Settings) -> Result<(), ConfigError> {
     let text = process_kit::text::read(path)
         .map_err(|source| ConfigError::Unreadable { path: path.to_owned(), source })?;
     let mut documents = Documents::new(&text);

@@ -11,7 +11,7 @@ const PREFIX: &str = "ETCD_";
 
 /// Returns the non-empty `ETCD_*` variables, except those that Kubernetes injects for a service named etcd. Adds a
 /// note for each one that is not text.
-pub fn variables(notes: &mut Vec<String>) -> Vec<(String, String)> {
+pub(crate) fn variables(notes: &mut Vec<String>) -> Vec<(String, String)> {
     let named = std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value)));
     let ours = named.filter(|(name, value)| is_etcd_variable(name) && !value.is_empty());
     let texts = ours.filter_map(|(name, value)| {
@@ -27,7 +27,7 @@ fn is_etcd_variable(name: &str) -> bool {
 }
 
 /// Adds the variables whose flags are not set, and a note for each other variable.
-pub fn read(mut variables: Vec<(String, String)>, settings: &mut Settings) -> Result<(), ConfigError> {
+pub(crate) fn read(mut variables: Vec<(String, String)>, settings: &mut Settings) -> Result<(), ConfigError> {
     let flags: BTreeMap<_, _> = FLAGS.iter().map(|flag| (flag.variable(), flag)).collect();
     // The name that etcd knows wins over an older one, whatever their order in the environment.
     variables.sort_by_key(|(name, _)| !flags.contains_key(name));

@@ -9,7 +9,7 @@ use process_kit::ConfigError;
 use super::settings::Settings;
 
 /// Fails if the data directory is etcd's. A replica would start empty in it, and the keys would appear lost.
-pub fn reject(settings: &Settings, options: &ReplicaOptions) -> Result<(), ConfigError> {
+pub(crate) fn reject(settings: &Settings, options: &ReplicaOptions) -> Result<(), ConfigError> {
     let member = options.data_dir.join("member");
     // As the wal-dir, `member/wal` may hold this replica's own log. The replica rejects etcd's files in it.
     let has_wal = member.join("wal").is_dir() && member.join("wal") != options.wal_dir;

@@ -11,7 +11,7 @@ const CLUSTER: &str = "--initial-cluster";
 const PEER_URLS: &str = "--initial-advertise-peer-urls";
 
 /// Removes the stale settings that could keep an initialized member from starting.
-pub fn ignore_after_first_start(settings: &mut Settings) {
+pub(crate) fn ignore_after_first_start(settings: &mut Settings) {
     keep_directory_of_ignored_key(settings);
     let data_dir = mapping::data_dir(settings);
     let options = ReplicaOptions { data_dir, ..ReplicaOptions::default() };

@@ -2,14 +2,14 @@
 //! refused. The rows are in [`mod@table`], and a test compares them with `docs/reference/etcd-compat.md`.
 
 mod table;
-pub mod value;
+pub(crate) mod value;
 
-pub use table::FLAGS;
-pub use value::ValueKind;
+pub(crate) use table::FLAGS;
+pub(crate) use value::ValueKind;
 
 /// A row of the flag table.
 #[derive(Debug, Clone, Copy)]
-pub struct Flag {
+pub(crate) struct Flag {
     /// The name, including the two dashes.
     pub name: &'static str,
     /// The type of its value.
@@ -22,7 +22,7 @@ pub struct Flag {
 
 /// How a flag is handled.
 #[derive(Debug, Clone, Copy)]
-pub enum Class {
+pub(crate) enum Class {
     /// Works as in etcd. The text lists the replica's config keys that it sets, or describes its effect.
     Honoured(&'static str),
     /// Has no effect, and causes a warning. The text is the reason.
@@ -35,13 +35,13 @@ pub enum Class {
 const MIN_SIMILARITY: f64 = 0.8;
 
 /// Finds a flag by its name without dashes. The prefix `experimental-`, which some had before etcd 3.6, is allowed.
-pub fn find(name: &str) -> Option<&'static Flag> {
+pub(crate) fn find(name: &str) -> Option<&'static Flag> {
     let exact = |name: &str| FLAGS.iter().find(|flag| flag.name.strip_prefix("--") == Some(name));
     exact(name).or_else(|| exact(name.strip_prefix("experimental-")?))
 }
 
 /// Returns the name that is most similar to `wrong`, if any is close. `spell` gives the name of each flag.
-pub fn nearest(wrong: &str, spell: impl Fn(&Flag) -> String) -> Option<String> {
+pub(crate) fn nearest(wrong: &str, spell: impl Fn(&Flag) -> String) -> Option<String> {
     let scored = FLAGS.iter().map(spell).map(|name| (strsim::jaro_winkler(wrong, &name), name));
     let (score, best) = scored.max_by(|a, b| a.0.total_cmp(&b.0))?;
     (score > MIN_SIMILARITY).then_some(best)
@@ -49,17 +49,17 @@ pub fn nearest(wrong: &str, spell: impl Fn(&Flag) -> String) -> Option<String> {
 
 impl Flag {
     /// The variable that sets it.
-    pub fn variable(&self) -> String {
+    pub(crate) fn variable(&self) -> String {
         format!("ETCD_{}", self.name.trim_start_matches('-').to_ascii_uppercase().replace('-', "_"))
     }
 
     /// False for `--help` and `--version`, which only the command line has. Images often set `ETCD_VERSION`.
-    pub fn is_setting(&self) -> bool {
+    pub(crate) fn is_setting(&self) -> bool {
         !matches!(self.name, "--help" | "--version")
     }
 
     /// True if `value` equals etcd's default.
-    pub fn is_default(&self, value: &str) -> bool {
+    pub(crate) fn is_default(&self, value: &str) -> bool {
         self.kind.same(value, self.default)
     }
 }

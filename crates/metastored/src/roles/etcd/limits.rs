@@ -5,7 +5,7 @@ use meta_types::limits::MOST_REQUEST_BYTES;
 use super::settings::Settings;
 
 /// Brings the numbers into range, so that an existing unit file or manifest still starts.
-pub fn adjust(settings: &mut Settings) {
+pub(crate) fn adjust(settings: &mut Settings) {
     let (bytes, cost) = ("--max-request-bytes", "--bcrypt-cost");
     if settings.number::<u64>(bytes) > MOST_REQUEST_BYTES as u64 {
         let note =

@@ -14,7 +14,7 @@ const DAY_SECONDS: u64 = 24 * 3600;
 
 /// Sets the rotation of `log`, whose outputs are already set. As in etcd, the JSON is read only if rotation is enabled,
 /// its keys may have any case, and unknown ones are ignored.
-pub fn apply(settings: &Settings, log: &mut LogConfig) -> Result<(), ConfigError> {
+pub(crate) fn apply(settings: &Settings, log: &mut LogConfig) -> Result<(), ConfigError> {
     if !settings.switch("--enable-log-rotation") {
         return Ok(());
     }

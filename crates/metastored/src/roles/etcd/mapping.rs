@@ -21,7 +21,7 @@ const HEARTBEATS: u64 = 5;
 const NO_QUOTA: u64 = i64::MAX as u64;
 
 /// Builds a replica's options. An unset flag has etcd's default, or Metastore's where etcd has none.
-pub fn options(settings: &Settings) -> Result<ReplicaOptions, ConfigError> {
+pub(crate) fn options(settings: &Settings) -> Result<ReplicaOptions, ConfigError> {
     let time = |flag| value::time(settings.text(flag)).unwrap_or_default();
     let mut options = ReplicaOptions {
         log: log(settings),
@@ -61,7 +61,7 @@ pub fn options(settings: &Settings) -> Result<ReplicaOptions, ConfigError> {
 }
 
 /// The data directory: `NAME.etcd` by default.
-pub fn data_dir(settings: &Settings) -> PathBuf {
+pub(crate) fn data_dir(settings: &Settings) -> PathBuf {
     match settings.get("--data-dir") {
         Some(given) if !given.value.is_empty() => given.value.clone().into(),
         _ => format!("{}.etcd", settings.text("--name")).into(),
@@ -173,7 +173,7 @@ fn members(settings: &Settings, options: &mut ReplicaOptions) -> Result<(), Conf
 }
 
 /// False only if two addresses are certainly different: a host name may be any address.
-pub fn may_be_same(one: &str, other: &str) -> bool {
+pub(crate) fn may_be_same(one: &str, other: &str) -> bool {
     if strip_https(one).is_some() != strip_https(other).is_some() {
         return false;
     }
@@ -237,7 +237,7 @@ fn space(settings: &Settings, options: &mut ReplicaOptions) -> Result<(), Config
 }
 
 /// Replaces the config keys in a replica's error with the etcd flags that set them, which are what the user knows.
-pub fn keys_to_flags(error: &str) -> String {
+pub(crate) fn keys_to_flags(error: &str) -> String {
     let mut keys: Vec<(&str, &str)> = Vec::new();
     for flag in FLAGS {
         let Class::Honoured(by) = flag.class else { continue };

@@ -17,7 +17,7 @@ const DEFAULT_IF_EMPTY: [&str; 5] =
 
 /// Where a value was set.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Source {
+pub(crate) enum Source {
     /// A flag.
     CommandLine,
     /// A variable, by its name.
@@ -38,7 +38,7 @@ impl fmt::Display for Source {
 
 /// A flag's value and its source.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FlagValue {
+pub(crate) struct FlagValue {
     /// The value, unquoted, and expanded if it is a path.
     pub value: String,
     /// Where it was set, for error messages.
@@ -47,7 +47,7 @@ pub struct FlagValue {
 
 /// The flags that are set.
 #[derive(Debug, Default)]
-pub struct Settings {
+pub(crate) struct Settings {
     values: BTreeMap<&'static str, FlagValue>,
     /// Warnings to log once logging has started.
     pub notes: Vec<String>,
@@ -55,7 +55,12 @@ pub struct Settings {
 
 impl Settings {
     /// Validates and stores a flag's value.
-    pub fn set(&mut self, flag: &'static Flag, value: String, source: Source) -> Result<(), ConfigError> {
+    pub(crate) fn set(
+        &mut self,
+        flag: &'static Flag,
+        value: String,
+        source: Source,
+    ) -> Result<(), ConfigError> {
         let value = match flag.kind {
             ValueKind::Text if is_path(flag) && !value.is_empty() => match path(&value) {
                 Ok(path) => path,
@@ -85,55 +90,55 @@ impl Settings {
     }
 
     /// Sets a flag to a value that does not come from the user.
-    pub fn replace(&mut self, name: &'static str, value: String) {
+    pub(crate) fn replace(&mut self, name: &'static str, value: String) {
         self.values.insert(name, FlagValue { value, source: Source::CommandLine });
     }
 
     /// Unsets a flag. Returns true if it had a value other than its default.
-    pub fn remove(&mut self, name: &str) -> bool {
+    pub(crate) fn remove(&mut self, name: &str) -> bool {
         let removed = self.values.remove(name);
         removed.is_some_and(|given| !given.value.is_empty() && given.value != self.text(name))
     }
 
     /// Returns a flag's value and source, if it is set.
-    pub fn get(&self, name: &str) -> Option<&FlagValue> {
+    pub(crate) fn get(&self, name: &str) -> Option<&FlagValue> {
         self.values.get(name)
     }
 
     /// True if a flag is set, even to etcd's default.
-    pub fn has(&self, name: &str) -> bool {
+    pub(crate) fn has(&self, name: &str) -> bool {
         self.values.contains_key(name)
     }
 
     /// Returns a flag's value, or etcd's default.
-    pub fn text(&self, name: &str) -> &str {
+    pub(crate) fn text(&self, name: &str) -> &str {
         let default = || find(name.trim_start_matches('-')).map_or("", |flag| flag.default);
         self.values.get(name).map_or_else(default, |given| given.value.as_str())
     }
 
     /// The value of a switch.
-    pub fn switch(&self, name: &str) -> bool {
+    pub(crate) fn switch(&self, name: &str) -> bool {
         value::switch(self.text(name)).unwrap_or(false)
     }
 
     /// The value of a flag that takes a number.
-    pub fn number<T: std::str::FromStr + Default>(&self, name: &str) -> T {
+    pub(crate) fn number<T: std::str::FromStr + Default>(&self, name: &str) -> T {
         self.text(name).parse().unwrap_or_default()
     }
 
     /// The names of the flags that are set.
-    pub fn names(&self) -> impl Iterator<Item = &'static str> {
+    pub(crate) fn names(&self) -> impl Iterator<Item = &'static str> {
         self.values.keys().copied()
     }
 
     /// Builds the error for a flag's invalid value. `expected` describes the valid ones.
-    pub fn invalid(&self, name: &'static str, expected: &str) -> ConfigError {
+    pub(crate) fn invalid(&self, name: &'static str, expected: &str) -> ConfigError {
         let unset = || FlagValue { value: self.text(name).to_owned(), source: Source::CommandLine };
         bad_value(name, &self.values.get(name).cloned().unwrap_or_else(unset), expected)
     }
 
     /// Fails on a flag that requests an unsupported feature, and adds a note for each flag that has no effect.
-    pub fn check_support(&mut self) -> Result<(), ConfigError> {
+    pub(crate) fn check_support(&mut self) -> Result<(), ConfigError> {
         for (name, given) in &self.values {
             let Some(flag) = find(name.trim_start_matches('-')) else { continue };
             if given.value.is_empty() || flag.is_default(&given.value) {

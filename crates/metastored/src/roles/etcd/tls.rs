@@ -96,7 +96,7 @@ fn is_set(settings: &Settings, flag: &str) -> bool {
 }
 
 /// Removes the flags that etcd ignores, and notes those whose effect would surprise.
-pub fn drop_ignored(settings: &mut Settings) {
+pub(crate) fn drop_ignored(settings: &mut Settings) {
     for side in [CLIENT, PEER] {
         if side.is_auto(settings) {
             for flag in side.verifying_flags() {
@@ -127,7 +127,7 @@ fn list(settings: &Settings, flag: &str) -> Vec<String> {
 }
 
 /// Sets the `tls.*` and `http.*` keys.
-pub fn apply(settings: &Settings, options: &mut ReplicaOptions) -> Result<(), ConfigError> {
+pub(crate) fn apply(settings: &Settings, options: &mut ReplicaOptions) -> Result<(), ConfigError> {
     CLIENT.check(settings)?;
     PEER.check(settings)?;
     let path = |flag| PathBuf::from(settings.text(flag));

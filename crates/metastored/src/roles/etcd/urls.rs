@@ -41,23 +41,23 @@ fn socket(flag: &'static str, url: &str) -> Result<Option<SocketUrl>, ConfigErro
 }
 
 /// The Unix sockets that a flag names.
-pub fn sockets(settings: &Settings, flag: &'static str) -> Result<Vec<SocketUrl>, ConfigError> {
+pub(crate) fn sockets(settings: &Settings, flag: &'static str) -> Result<Vec<SocketUrl>, ConfigError> {
     settings.text(flag).split(',').filter_map(|url| socket(flag, url).transpose()).collect()
 }
 
 /// Whether a listen flag has a URL with TLS (https or unixs), or one without.
-pub fn has_scheme(settings: &Settings, flag: &'static str, tls: bool) -> Result<bool, ConfigError> {
+pub(crate) fn has_scheme(settings: &Settings, flag: &'static str, tls: bool) -> Result<bool, ConfigError> {
     let has_socket = sockets(settings, flag)?.iter().any(|socket| socket.is_tls() == tls);
     Ok(has_socket || !listen_with_scheme(settings, flag, tls)?.is_empty())
 }
 
 /// The TCP addresses to listen on that a flag names. Host names are not looked up, as in etcd.
-pub fn listen(settings: &Settings, flag: &'static str) -> Result<Vec<SocketAddr>, ConfigError> {
+pub(crate) fn listen(settings: &Settings, flag: &'static str) -> Result<Vec<SocketAddr>, ConfigError> {
     listen_if(settings, flag, |_| true)
 }
 
 /// Like [`listen`], for the URLs of one scheme.
-pub fn listen_with_scheme(
+pub(crate) fn listen_with_scheme(
     settings: &Settings,
     flag: &'static str,
     https: bool,
@@ -93,7 +93,7 @@ fn listen_if(
 }
 
 /// The advertised addresses: HOST:PORT of each URL, after the scheme if that is https, or the URL of a socket.
-pub fn advertised(settings: &Settings, flag: &'static str) -> Result<Vec<String>, ConfigError> {
+pub(crate) fn advertised(settings: &Settings, flag: &'static str) -> Result<Vec<String>, ConfigError> {
     let given = settings.get(flag).map_or("", |given| given.value.as_str());
     let urls = given.split(',').filter(|url| !url.is_empty());
     let address = |url| match socket(flag, url)? {
@@ -104,7 +104,7 @@ pub fn advertised(settings: &Settings, flag: &'static str) -> Result<Vec<String>
 }
 
 /// Returns the members of `--initial-cluster` in order, as name and address. Only a member's first URL is used.
-pub fn initial_cluster(settings: &Settings) -> Result<Vec<(String, String)>, ConfigError> {
+pub(crate) fn initial_cluster(settings: &Settings) -> Result<Vec<(String, String)>, ConfigError> {
     const FLAG: &str = "--initial-cluster";
     let given = settings.get(FLAG).map_or("", |given| given.value.as_str());
     let mut members: Vec<(String, String)> = Vec::new();
@@ -126,7 +126,7 @@ fn host_and_port(url: &str) -> Result<String, &'static str> {
 }
 
 /// Returns this host's address on its default route, for a member that listens on all addresses. No packet is sent.
-pub fn own_address() -> IpAddr {
+pub(crate) fn own_address() -> IpAddr {
     let routed = || {
         let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
         // An address reserved for documentation (TEST-NET-1) stands in for any remote host.

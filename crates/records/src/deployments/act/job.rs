@@ -12,7 +12,7 @@ use crate::refusal::Rejection;
 use crate::runs::{Admission, admit_run};
 
 impl Draft<'_> {
-    pub fn act_on_job(
+    pub(crate) fn act_on_job(
         &mut self,
         decision: JobDecision,
         current: &mut CurrentJob,

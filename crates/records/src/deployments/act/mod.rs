@@ -15,7 +15,7 @@ use crate::record::Job;
 use crate::refusal::Rejection;
 
 impl Draft<'_> {
-    pub fn prepare(&mut self, preparation: Preparation) {
+    pub(crate) fn prepare(&mut self, preparation: Preparation) {
         let desired = self.record.desired;
         match preparation {
             Preparation::ResolveFlink(line) => {
@@ -35,7 +35,7 @@ impl Draft<'_> {
     }
 
     /// Forgets the job that was started early, and returns the writes that end it.
-    pub fn cancel_next(&mut self, reason: NextJobEnd) -> Result<TxnBuilder, Rejection> {
+    pub(crate) fn cancel_next(&mut self, reason: NextJobEnd) -> Result<TxnBuilder, Rejection> {
         let Some((next, job)) = self.situation().next_job()? else { return Ok(TxnBuilder::new()) };
         self.record.next = None;
         if matches!(reason, NextJobEnd::NotPlaced) {

@@ -14,7 +14,7 @@ use crate::refusal::Rejection;
 use crate::runs::admit_run;
 
 impl Draft<'_> {
-    pub fn act_on_start(&mut self, decision: StartDecision) -> Result<TxnBuilder, Rejection> {
+    pub(crate) fn act_on_start(&mut self, decision: StartDecision) -> Result<TxnBuilder, Rejection> {
         let mut writes = TxnBuilder::new();
         match decision {
             StartDecision::Prepare(preparation) => self.prepare(preparation),

@@ -52,7 +52,7 @@ impl Situation<'_> {
     }
 
     /// Returns the reason to cancel the job that was started early, or `None` if there is no such job or it may stay.
-    pub fn why_cancel_next(&self) -> Result<Option<NextJobEnd>, Rejection> {
+    pub(crate) fn why_cancel_next(&self) -> Result<Option<NextJobEnd>, Rejection> {
         let Some((next, held)) = self.next_job()? else { return Ok(None) };
         let is_needless_check = held.role() == JobRole::Check && self.record.current.is_none();
         let is_unwanted =

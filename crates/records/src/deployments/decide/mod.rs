@@ -27,7 +27,7 @@ enum Intent {
 
 impl Situation<'_> {
     /// Decides for a deployment that has a live job.
-    pub fn decide_on_job(&self, current: &CurrentJob, job: &Job) -> Result<JobDecision, Rejection> {
+    pub(crate) fn decide_on_job(&self, current: &CurrentJob, job: &Job) -> Result<JobDecision, Rejection> {
         if self.record.goal == Goal::ForceDelete {
             return Ok(JobDecision::Kill(KillReason::ForcedDeletion));
         }

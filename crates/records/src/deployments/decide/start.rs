@@ -11,7 +11,7 @@ use crate::runs::Admission;
 
 impl Situation<'_> {
     /// Decides for a deployment that has no job.
-    pub fn decide_on_start(&self) -> Result<StartDecision, Rejection> {
+    pub(crate) fn decide_on_start(&self) -> Result<StartDecision, Rejection> {
         let record = self.record;
         let is_idle = record.goal != Goal::Run
             || record.finished == Some(record.desired)

@@ -13,7 +13,7 @@ const MAX_LOST: u32 = 2;
 
 impl Draft<'_> {
     /// Forgets a job that has ended, or whose record is gone.
-    pub fn conclude(&mut self, mut current: CurrentJob, job: Option<Job>) -> Result<(), Rejection> {
+    pub(crate) fn conclude(&mut self, mut current: CurrentJob, job: Option<Job>) -> Result<(), Rejection> {
         let Some(mut job) = job else {
             self.lose_state(&current, format!("the record of job {} is gone", current.job));
             self.note_unconfirmed(&current);

@@ -28,7 +28,7 @@ pub(super) struct Interruption {
 
 impl Interruption {
     /// Returns what has interrupted the last attempt before `next` that has ended. Returns `None` if that attempt has failed.
-    pub fn before(job: &Job, next: u32) -> Option<Self> {
+    pub(crate) fn before(job: &Job, next: u32) -> Option<Self> {
         let is_earlier = |attempt: &&Attempt| attempt.number < next && !attempt.not_started;
         let with_end = |attempt| Some((attempt, history::end_of(job, attempt)?));
         let (attempt, (at_ms, end)) = job.attempts.iter().rev().filter(is_earlier).find_map(with_end)?;
@@ -50,12 +50,12 @@ impl Interruption {
     }
 
     /// The history keeps only the text of a release.
-    pub fn is_drain(&self) -> bool {
+    pub(crate) fn is_drain(&self) -> bool {
         self.release.as_ref().is_some_and(|reason| *reason == format!("node {} is being drained", self.node))
     }
 
     /// Describes it as the cause of a restart.
-    pub fn cause(&self) -> String {
+    pub(crate) fn cause(&self) -> String {
         match self.release.as_deref() {
             None => format!("node {} was lost", self.node),
             Some("") => format!("node {} has stopped the job", self.node),

@@ -14,7 +14,7 @@ const CONFIRM_AFTER_MS: u64 = 10_000;
 
 impl Draft<'_> {
     /// Records what the job's record shows.
-    pub fn observe(&mut self, current: &mut CurrentJob, job: &Job) {
+    pub(crate) fn observe(&mut self, current: &mut CurrentJob, job: &Job) {
         self.record_results(current, &job.snapshots());
         self.note_interruptions(&current.job, job);
         self.note_activity(current, job);

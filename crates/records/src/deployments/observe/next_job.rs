@@ -8,7 +8,7 @@ use crate::refusal::Rejection;
 impl Draft<'_> {
     /// Forgets a next job that has ended. That fails its generation, unless it is a check that has
     /// passed, or the current job is already lost.
-    pub fn observe_next(&mut self) -> Result<(), Rejection> {
+    pub(crate) fn observe_next(&mut self) -> Result<(), Rejection> {
         let Some(next) = self.record.next.clone() else { return Ok(()) };
         let job = self.view.get(&JobKey::new(&next.job))?;
         if let Some(application) = job.as_ref().and_then(|job| job.application()) {

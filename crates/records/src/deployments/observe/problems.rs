@@ -16,7 +16,7 @@ const DOWN_GRACE_MS: u64 = 60_000;
 
 impl Draft<'_> {
     /// Brings the record's problems up to date. `job` is its live job, and `stored` the record before the step.
-    pub fn assess(&mut self, job: Option<&Job>, stored: &Deployment) {
+    pub(crate) fn assess(&mut self, job: Option<&Job>, stored: &Deployment) {
         let before = std::mem::take(&mut self.record.health.problems);
         let record = &self.record;
         if record.current.is_none() && (record.goal != Goal::Run || record.finished == Some(record.desired)) {
@@ -57,7 +57,7 @@ impl Draft<'_> {
     }
 
     /// Counts a start of the deployment's job that no user has requested.
-    pub fn note_restart(&mut self, at_ms: u64, cause: &str) {
+    pub(crate) fn note_restart(&mut self, at_ms: u64, cause: &str) {
         self.timers.start(at_ms, 0);
         let health = &mut self.record.health;
         health.restarts += 1;

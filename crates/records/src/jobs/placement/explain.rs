@@ -10,7 +10,7 @@ use crate::record::{Capabilities, Capability, Cpus, Memory};
 
 impl Fleet {
     /// Returns the wait reason of a job for which no node has the capacity now.
-    pub fn explain(&self, shape: &Shape) -> String {
+    pub(crate) fn explain(&self, shape: &Shape) -> String {
         let required = &shape.capabilities;
         let capable: Vec<_> =
             self.servers().iter().filter(|server| server.capabilities.covers(required)).collect();

@@ -50,13 +50,13 @@ impl Index<usize> for Fleet {
 }
 
 impl Fleet {
-    pub fn new(servers: Vec<Server>) -> Self {
+    pub(crate) fn new(servers: Vec<Server>) -> Self {
         let by_name = servers.iter().map(|server| server.id.node.clone()).zip(0..).collect();
         Self { versions: Versions::new(servers.len()), servers, by_name, indexes: HashMap::new() }
     }
 
     /// Returns the nodes without any load. Scope: the nodes.
-    pub fn idle(view: &View) -> Result<Self, Rejection> {
+    pub(crate) fn idle(view: &View) -> Result<Self, Rejection> {
         let live = nodes::live_servers(view)?;
         // If no node has Java, the job is placed anyway, so that its node reports the error.
         let java_is_needed = live.iter().any(|(_, node)| node.java.is_some());
@@ -75,7 +75,10 @@ impl Fleet {
     }
 
     /// Returns the nodes with the load of `jobs`. Scope: the nodes and the owners.
-    pub fn of<'a>(view: &View, jobs: impl Iterator<Item = (&'a JobId, &'a Job)>) -> Result<Self, Rejection> {
+    pub(crate) fn of<'a>(
+        view: &View,
+        jobs: impl Iterator<Item = (&'a JobId, &'a Job)>,
+    ) -> Result<Self, Rejection> {
         let mut fleet = Self::idle(view)?;
         for (id, job) in jobs.filter(|(_, job)| !job.state.is_terminal()) {
             if let Some(node) = fleet.host_of(view, id, job) {
@@ -85,16 +88,16 @@ impl Fleet {
         Ok(fleet)
     }
 
-    pub fn servers(&self) -> &[Server] {
+    pub(crate) fn servers(&self) -> &[Server] {
         &self.servers
     }
 
-    pub fn into_servers(self) -> impl Iterator<Item = Server> {
+    pub(crate) fn into_servers(self) -> impl Iterator<Item = Server> {
         self.servers.into_iter()
     }
 
     /// Returns the number of the node with this name, in this incarnation or, without one, in any.
-    pub fn find(&self, name: &str, incarnation: Option<i64>) -> Option<usize> {
+    pub(crate) fn find(&self, name: &str, incarnation: Option<i64>) -> Option<usize> {
         self.by_name
             .get(name)
             .copied()
@@ -102,7 +105,7 @@ impl Fleet {
     }
 
     /// Returns the live node that owns a job or, without a readable owner, that the job is placed on.
-    pub fn host_of(&self, view: &View, id: &JobId, job: &Job) -> Option<usize> {
+    pub(crate) fn host_of(&self, view: &View, id: &JobId, job: &Job) -> Option<usize> {
         // A job stays placed on its owner, so most jobs need no second record.
         let placed = job.placed.as_ref().and_then(|placed| self.find(&placed.node, Some(placed.incarnation)));
         placed.or_else(|| {
@@ -113,17 +116,17 @@ impl Fleet {
     }
 
     /// Returns the node of which a job holds capacity. It searches all nodes.
-    pub fn holder_of(&self, id: &JobId) -> Option<usize> {
+    pub(crate) fn holder_of(&self, id: &JobId) -> Option<usize> {
         self.servers.iter().position(|server| server.jobs.contains_key(id))
     }
 
     /// Returns the node that a job is placed on, if that node can still claim it.
-    pub fn placed_on(&self, job: &Job, shape: &Shape) -> Option<&Server> {
+    pub(crate) fn placed_on(&self, job: &Job, shape: &Shape) -> Option<&Server> {
         let placed = job.placed.as_ref()?;
         Some(&self[self.find(&placed.node, Some(placed.incarnation))?]).filter(|server| server.suits(shape))
     }
 
-    pub fn hold(&mut self, node: usize, id: &JobId, holding: Holding) {
+    pub(crate) fn hold(&mut self, node: usize, id: &JobId, holding: Holding) {
         let server = &mut self.servers[node];
         if holding.is_standby {
             server.standbys.insert(id.clone(), holding);
@@ -134,7 +137,7 @@ impl Fleet {
         self.versions.touch(node);
     }
 
-    pub fn release(&mut self, node: usize, id: &JobId) -> Option<Holding> {
+    pub(crate) fn release(&mut self, node: usize, id: &JobId) -> Option<Holding> {
         let server = &mut self.servers[node];
         let Some(holding) = server.jobs.remove(id) else { return server.standbys.remove(id) };
         server.used = server.used.minus(holding.demand);
@@ -143,7 +146,7 @@ impl Fleet {
     }
 
     /// Drops the indexes of all shapes if there are more than `most`. Those in use are built again.
-    pub fn limit_indexes(&mut self, most: usize) {
+    pub(crate) fn limit_indexes(&mut self, most: usize) {
         if self.indexes.len() > most {
             self.indexes.clear();
         }
@@ -166,7 +169,7 @@ impl Fleet {
     }
 
     /// Returns whether a node suits the shape, and whether one has the capacity for it now.
-    pub fn availability(&mut self, shape: &Shape) -> (bool, bool) {
+    pub(crate) fn availability(&mut self, shape: &Shape) -> (bool, bool) {
         self.indexed(shape, |index, servers, versions| {
             (index.is_satisfiable, !fitting(index, shape, servers, versions).is_empty())
         })
@@ -174,7 +177,7 @@ impl Fleet {
 
     /// Chooses the allowed node with the most free slots. One of `last_resort` is chosen only if no other fits, and
     /// so is one whose test has failed, or on which a standby JobManager would have to end.
-    pub fn choose(
+    pub(crate) fn choose(
         &mut self,
         shape: &Shape,
         job: &JobId,
@@ -210,7 +213,7 @@ impl Fleet {
     }
 
     /// Chooses the allowed node for a job, by all its preferences. The first is to avoid the nodes on which it has just failed.
-    pub fn choose_for(
+    pub(crate) fn choose_for(
         &mut self,
         (id, job): (&JobId, &Job),
         shape: &Shape,
@@ -276,7 +279,7 @@ impl Fleet {
     }
 
     /// Returns the allowed node that is likely to have the capacity for a blocked job first.
-    pub fn most_promising(
+    pub(crate) fn most_promising(
         &mut self,
         shape: &Shape,
         long_running_before_ms: u64,

@@ -28,7 +28,7 @@ pub(super) struct Members {
 }
 
 impl Gang {
-    pub fn of(job: &Job) -> Option<Self> {
+    pub(crate) fn of(job: &Job) -> Option<Self> {
         let application = job.application().filter(|it| it.last_number == 0)?;
         let shape = Shape { demand: application.task_manager, ..Shape::of(job) };
         Some(Self {
@@ -39,7 +39,7 @@ impl Gang {
     }
 
     /// True if the nodes could take all TaskManagers beside a JobManager, once they are idle.
-    pub fn fits(&self, fleet: &Fleet, job_manager: &Shape) -> bool {
+    pub(crate) fn fits(&self, fleet: &Fleet, job_manager: &Shape) -> bool {
         let fitting = |server: &Server, taken: Resources| {
             let amounts = server.capacity.minus(taken).amounts().into_iter().zip(self.shape.demand.amounts());
             let count = amounts.filter_map(|(free, each)| free.checked_div(each)).min().unwrap_or(0);
@@ -52,7 +52,7 @@ impl Gang {
         fleet.servers().iter().map(idle).sum::<u64>() - displaced >= self.count as u64
     }
 
-    pub fn describe(&self, job_manager: &Shape) -> String {
+    pub(crate) fn describe(&self, job_manager: &Shape) -> String {
         if self.count == 0 {
             return format!("a JobManager with {}", job_manager.demand);
         }
@@ -67,7 +67,7 @@ impl Gang {
 impl Members {
     /// Returns the step that places the application's job on `node`, and creates as many placed TaskManagers as fit into a
     /// transaction. `applications::resize` creates the others. `seal` returns the writes that pass secrets to one of them.
-    pub fn step(
+    pub(crate) fn step(
         &self,
         fleet: &Fleet,
         (id, found): (&JobId, &Stored<Job>),

@@ -25,7 +25,7 @@ pub(super) struct Accounts {
 
 impl Accounts {
     /// Returns the sum in which a job's charge is counted.
-    pub fn sum_for(&mut self, job: &Job) -> &mut Resources {
+    pub(crate) fn sum_for(&mut self, job: &Job) -> &mut Resources {
         let sums = match job.role() {
             JobRole::Standby(_) => &mut self.standbys,
             _ => &mut self.charged,
@@ -34,7 +34,7 @@ impl Accounts {
     }
 
     /// Returns the caps that apply to a job of this user and demand.
-    pub fn caps_for(&self, user: &str, demand: Resources) -> Option<Caps> {
+    pub(crate) fn caps_for(&self, user: &str, demand: Resources) -> Option<Caps> {
         let caps = self.caps.get(user).or_else(|| self.caps.get(quotas::DEFAULT));
         caps.copied().filter(|caps| caps.apply_to(Caps::charge(demand)))
     }
@@ -69,13 +69,13 @@ pub(super) struct Pass<'a> {
 }
 
 impl<'a> Pass<'a> {
-    pub fn new(fleet: &'a mut Fleet, accounts: &'a Accounts, now_ms: u64) -> Self {
+    pub(crate) fn new(fleet: &'a mut Fleet, accounts: &'a Accounts, now_ms: u64) -> Self {
         let (charged, capped, pools, undecided, reservations) = Default::default();
         Self { fleet, accounts, now_ms, charged, capped, pools, undecided, reservations }
     }
 
     /// Assigns every job that may start. `record` returns the record of a queued job.
-    pub fn run(mut self, queue: &'a Queue, record: impl Fn(&JobId) -> Option<&'a Job>) -> Decisions {
+    pub(crate) fn run(mut self, queue: &'a Queue, record: impl Fn(&JobId) -> Option<&'a Job>) -> Decisions {
         let mut lines: Vec<_> = queue.lines.iter().map(|(key, line)| (key, line.jobs.iter())).collect();
         // Standby JobManagers come last, whatever their priority and age: they get what the other jobs leave over.
         let first = lines
@@ -98,7 +98,7 @@ impl<'a> Pass<'a> {
     }
 
     /// Holds capacity for one job and its TaskManagers, or returns why it must wait.
-    pub fn assign(
+    pub(crate) fn assign(
         &mut self,
         key: &'a LineKey,
         id: &JobId,

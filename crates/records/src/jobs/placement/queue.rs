@@ -43,7 +43,7 @@ pub(super) enum Partner {
 }
 
 impl Partner {
-    pub fn of(id: &JobId, job: &Job) -> Option<Self> {
+    pub(crate) fn of(id: &JobId, job: &Job) -> Option<Self> {
         match job.role() {
             JobRole::Standby(application) => Some(Self::Leader(application)),
             _ => job.standby_job(id).map(Self::Standby),
@@ -53,7 +53,7 @@ impl Partner {
 
 impl LineKey {
     /// True for a standby JobManager.
-    pub fn is_standby(&self) -> bool {
+    pub(crate) fn is_standby(&self) -> bool {
         matches!(self.partner, Some(Partner::Leader(_)))
     }
 }
@@ -96,14 +96,14 @@ const FRONT_JOBS: usize = 32;
 
 impl Line {
     /// Returns when the line's burst ends if no other job arrives, or `None` if it has no burst.
-    pub fn burst_until(&self, now_ms: u64) -> Option<u64> {
+    pub(crate) fn burst_until(&self, now_ms: u64) -> Option<u64> {
         let end_ms = self.arrivals_ms.front()? + BURST_MS;
         (self.arrivals_ms.len() == BURST_JOBS && now_ms < end_ms).then_some(end_ms)
     }
 
     /// Returns the jobs whose reason is to be written now. Most of a burst waits for its end, because writing a job's reason
     /// costs as much as admitting another, for which a client is waiting.
-    pub fn due_for_a_reason(&self, now_ms: u64) -> impl Iterator<Item = &Position> {
+    pub(crate) fn due_for_a_reason(&self, now_ms: u64) -> impl Iterator<Item = &Position> {
         let first_deferred = self.burst_until(now_ms).and_then(|_| self.jobs.iter().nth(FRONT_JOBS));
         self.unexplained
             .iter()
@@ -112,7 +112,7 @@ impl Line {
 
     /// Notes the cause that a round has found. Returns the time at which it will replace the line's reason, if that is
     /// pending.
-    pub fn note(&mut self, cause: Cause, now_ms: u64, text: impl FnOnce() -> String) -> Option<u64> {
+    pub(crate) fn note(&mut self, cause: Cause, now_ms: u64, text: impl FnOnce() -> String) -> Option<u64> {
         match &self.reason {
             Some((known, _)) if *known == cause => {}
             Some(_) => {
@@ -139,20 +139,20 @@ pub(super) struct Queue {
 
 impl Queue {
     /// Adds a job, and returns the shared key of its line.
-    pub fn add(&mut self, key: LineKey, position: Position) -> Arc<LineKey> {
+    pub(crate) fn add(&mut self, key: LineKey, position: Position) -> Arc<LineKey> {
         let key = self.lines.get_key_value(&key).map_or_else(|| Arc::new(key), |(known, _)| known.clone());
         self.lines.entry(key.clone()).or_default().jobs.insert(position);
         key
     }
 
     /// Removes a job, and returns true if it was unexplained. Its line keeps its reason until [`Self::drop_empty`].
-    pub fn remove(&mut self, key: &LineKey, position: &Position) -> bool {
+    pub(crate) fn remove(&mut self, key: &LineKey, position: &Position) -> bool {
         self.lines
             .get_mut(key)
             .is_some_and(|line| line.jobs.remove(position) && line.unexplained.remove(position))
     }
 
-    pub fn note_arrival(&mut self, key: &LineKey, now_ms: u64) {
+    pub(crate) fn note_arrival(&mut self, key: &LineKey, now_ms: u64) {
         let Some(line) = self.lines.get_mut(key) else { return };
         if line.arrivals_ms.len() == BURST_JOBS {
             line.arrivals_ms.pop_front();
@@ -160,13 +160,13 @@ impl Queue {
         line.arrivals_ms.push_back(now_ms);
     }
 
-    pub fn mark_unexplained(&mut self, key: &LineKey, position: Position) {
+    pub(crate) fn mark_unexplained(&mut self, key: &LineKey, position: Position) {
         if let Some(line) = self.lines.get_mut(key) {
             line.unexplained.insert(position);
         }
     }
 
-    pub fn drop_empty(&mut self) {
+    pub(crate) fn drop_empty(&mut self) {
         self.lines.retain(|_, line| !line.jobs.is_empty());
     }
 }

@@ -11,11 +11,11 @@ pub(super) struct Versions {
 }
 
 impl Versions {
-    pub fn new(nodes: usize) -> Self {
+    pub(crate) fn new(nodes: usize) -> Self {
         Self { of_node: (0..nodes).collect(), nodes: (0..nodes).zip(0..).collect(), next: nodes }
     }
 
-    pub fn touch(&mut self, node: usize) {
+    pub(crate) fn touch(&mut self, node: usize) {
         self.nodes.remove(&std::mem::replace(&mut self.of_node[node], self.next));
         self.nodes.insert(self.next, node);
         self.next += 1;
@@ -39,7 +39,7 @@ impl<K> Default for Ranking<K> {
 
 impl<K: Ord + Copy> Ranking<K> {
     /// Returns each key with its node. `key_of` must depend only on the node's load.
-    pub fn current(
+    pub(crate) fn current(
         &mut self,
         versions: &Versions,
         key_of: impl Fn(usize) -> Option<K>,

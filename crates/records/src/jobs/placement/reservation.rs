@@ -28,7 +28,7 @@ pub(super) struct Outlook {
 }
 
 impl Outlook {
-    pub fn of(server: &Server, demand: Resources, long_running_before_ms: u64) -> Self {
+    pub(crate) fn of(server: &Server, demand: Resources, long_running_before_ms: u64) -> Self {
         let services = server
             .jobs
             .values()
@@ -67,7 +67,7 @@ pub(super) struct Reservation {
 }
 
 impl Reservation {
-    pub fn new(server: &Server, demand: Resources) -> Self {
+    pub(crate) fn new(server: &Server, demand: Resources) -> Self {
         let start = guaranteed_start(server, demand);
         let free = start.map_or_else(|| server.free(), |(_, free)| free);
         Self { start_ms: start.map(|(at, _)| at), spare: free.minus(demand) }
@@ -78,12 +78,12 @@ impl Reservation {
     }
 
     /// True if a later job would not delay the blocked one.
-    pub fn admits(&self, job: Holding) -> bool {
+    pub(crate) fn admits(&self, job: Holding) -> bool {
         self.ends_in_time(job) || job.demand.fits_in(self.spare)
     }
 
     /// Counts a job that was admitted.
-    pub fn add(&mut self, job: Holding) {
+    pub(crate) fn add(&mut self, job: Holding) {
         if !self.ends_in_time(job) {
             self.spare = self.spare.minus(job.demand);
         }

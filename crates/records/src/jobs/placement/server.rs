@@ -19,7 +19,7 @@ pub(crate) struct Shape {
 }
 
 impl Shape {
-    pub fn of(job: &Job) -> Self {
+    pub(crate) fn of(job: &Job) -> Self {
         let needs_flink = job.role() == JobRole::SessionJob;
         Self {
             demand: job.demand(),
@@ -32,7 +32,7 @@ impl Shape {
     }
 
     /// Fixes the line of Flink of an application that states none.
-    pub fn set_flink_line(&mut self, line: &str) {
+    pub(crate) fn set_flink_line(&mut self, line: &str) {
         self.capabilities.insert_flink(line);
         if self.runtime == Some(Runtime::DefaultFlink) {
             self.runtime = Some(Runtime::Flink(line.to_owned()));
@@ -54,14 +54,14 @@ pub(crate) struct Holding {
 }
 
 impl Holding {
-    pub fn of(job: &Job, since_ms: u64) -> Self {
+    pub(crate) fn of(job: &Job, since_ms: u64) -> Self {
         let planned = || job.options().time_limit.map(|limit| since_ms.saturating_add(limit.millis()));
         let (until_ms, application) = (job.deadline_ms().or_else(planned), Self::application_of(job));
         let is_standby = matches!(job.role(), JobRole::Standby(_));
         Self { demand: job.demand(), since_ms, until_ms, application, is_standby }
     }
 
-    pub fn application_of(job: &Job) -> Option<u64> {
+    pub(crate) fn application_of(job: &Job) -> Option<u64> {
         if job.role() != JobRole::TaskManager {
             return None;
         }
@@ -95,7 +95,7 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    pub fn new(id: NodeRef, node: &Node, is_closed: bool) -> Self {
+    pub(crate) fn new(id: NodeRef, node: &Node, is_closed: bool) -> Self {
         Self {
             id,
             capacity: node.capacity(),
@@ -112,33 +112,33 @@ impl Server {
         }
     }
 
-    pub fn zone(&self) -> Option<&String> {
+    pub(crate) fn zone(&self) -> Option<&String> {
         self.labels.get(Node::ZONE_LABEL)
     }
 
-    pub fn free(&self) -> Resources {
+    pub(crate) fn free(&self) -> Resources {
         self.capacity.minus(self.used)
     }
 
-    pub fn used_with_standbys(&self) -> Resources {
+    pub(crate) fn used_with_standbys(&self) -> Resources {
         self.standbys.values().fold(self.used, |used, standby| used.plus(standby.demand))
     }
 
     /// True if no standby JobManager would have to end for a job of this shape.
-    pub fn fits_beside_standbys(&self, shape: &Shape) -> bool {
+    pub(crate) fn fits_beside_standbys(&self, shape: &Shape) -> bool {
         shape.demand.fits_in(self.capacity.minus(self.used_with_standbys()))
     }
 
-    pub fn has_labels(&self, shape: &Shape) -> bool {
+    pub(crate) fn has_labels(&self, shape: &Shape) -> bool {
         shape.labels.iter().all(|(key, value)| self.labels.get(key) == Some(value))
     }
 
-    pub fn allows_memory(&self, shape: &Shape) -> bool {
+    pub(crate) fn allows_memory(&self, shape: &Shape) -> bool {
         self.job_memory_bytes.is_none_or(|limit| shape.demand.memory_bytes <= limit)
     }
 
     /// Returns the fault for which the node cannot start a job of this shape, as a sentence.
-    pub fn fault_for(&self, shape: &Shape) -> Option<String> {
+    pub(crate) fn fault_for(&self, shape: &Shape) -> Option<String> {
         if let Some(text) = self.failed_tests.get(Fault::SANDBOX.as_str()) {
             return Some(format!("node {} {text}", self.id.node));
         }
@@ -149,7 +149,7 @@ impl Server {
     }
 
     /// Returns the failed test of the shape's runtime, as a sentence, also for a job with its own Java.
-    pub fn failed_test_of(&self, shape: &Shape) -> Option<String> {
+    pub(crate) fn failed_test_of(&self, shape: &Shape) -> Option<String> {
         if self.failed_tests.is_empty() {
             return None;
         }
@@ -158,13 +158,13 @@ impl Server {
     }
 
     /// True if its free slots are of no use to jobs of engine `process`.
-    pub fn offers_no_slots(&self) -> bool {
+    pub(crate) fn offers_no_slots(&self) -> bool {
         let has_failed = |fault: Fault| self.failed_tests.contains_key(fault.as_str());
         self.is_closed || self.disk_problem.is_some() || has_failed(Fault::JAVA) || has_failed(Fault::SANDBOX)
     }
 
     /// True if the node would take the job once it is idle.
-    pub fn suits(&self, shape: &Shape) -> bool {
+    pub(crate) fn suits(&self, shape: &Shape) -> bool {
         !self.is_closed
             && (self.has_flink || !shape.needs_flink)
             && shape.demand.fits_in(self.capacity)

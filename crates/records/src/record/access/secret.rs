@@ -88,7 +88,7 @@ impl Job {
     }
 
     /// Returns each setting, variable and file through which the job gets a secret, with that secret's name.
-    pub fn secret_references(&self) -> Vec<(String, String)> {
+    pub(crate) fn secret_references(&self) -> Vec<(String, String)> {
         let settings = self.spec.configuration.iter().filter_map(|(key, value)| {
             // A program knows a variable by its own name, and not by the key that sets it.
             let variable = key.strip_prefix("containerized.").and_then(|rest| rest.split_once(".env."));

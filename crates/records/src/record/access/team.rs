@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::record::UserRole;
 
 /// What precedes the name of a provider's group among the members of a team.
-pub const GROUP_PREFIX: &str = "group:";
+pub(crate) const GROUP_PREFIX: &str = "group:";
 
 /// The users who own runs, deployments, schedules, packages, secrets and a quota together.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -283,6 +283,7 @@ impl Deployment {
         self.generations.iter().any(|generation| !generation.run.spec.engine.is_process())
     }
 
+    /// True if its next job must continue from the state of the previous one.
     pub fn is_stateful(&self) -> bool {
         self.is_on_flink() && self.policy.upgrade_mode != UpgradeMode::Stateless
     }

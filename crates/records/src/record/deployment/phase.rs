@@ -20,7 +20,7 @@ pub(crate) enum Goal {
 }
 
 impl Goal {
-    pub fn is_deletion(self) -> bool {
+    pub(crate) fn is_deletion(self) -> bool {
         matches!(self, Self::Delete | Self::ForceDelete)
     }
 }
@@ -40,16 +40,16 @@ pub(crate) enum Phase {
 
 impl Phase {
     /// Returns the phase of a job that nothing else is asked of.
-    pub fn active(is_healthy: bool) -> Self {
+    pub(crate) fn active(is_healthy: bool) -> Self {
         if is_healthy { Self::Running } else { Self::Starting }
     }
 
     /// Returns the phase after the deployment has asked for the job's end.
-    pub fn stopping(self) -> Self {
+    pub(crate) fn stopping(self) -> Self {
         Self::Stopping { was_healthy: self.is_healthy() }
     }
 
-    pub fn is_healthy(self) -> bool {
+    pub(crate) fn is_healthy(self) -> bool {
         match self {
             Self::Starting => false,
             Self::Running => true,
@@ -57,11 +57,11 @@ impl Phase {
         }
     }
 
-    pub fn is_stopping(self) -> bool {
+    pub(crate) fn is_stopping(self) -> bool {
         matches!(self, Self::Stopping { .. })
     }
 
-    pub fn is_confirming(self) -> bool {
+    pub(crate) fn is_confirming(self) -> bool {
         matches!(self, Self::Confirming { .. })
     }
 }

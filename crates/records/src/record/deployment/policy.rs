@@ -116,7 +116,7 @@ pub(super) struct LaterSettings {
 }
 
 impl LaterSettings {
-    pub fn of(policy: DeploymentPolicy) -> Self {
+    pub(crate) fn of(policy: DeploymentPolicy) -> Self {
         let DeploymentPolicy {
             savepoint_format,
             restore_timeout,
@@ -139,7 +139,7 @@ impl LaterSettings {
     }
 
     /// Fills in the settings that `policy` lacks.
-    pub fn apply_to(self, policy: DeploymentPolicy) -> DeploymentPolicy {
+    pub(crate) fn apply_to(self, policy: DeploymentPolicy) -> DeploymentPolicy {
         DeploymentPolicy {
             savepoint_format: policy.savepoint_format.or(self.savepoint_format),
             restore_timeout: policy.restore_timeout.or(self.restore_timeout),

@@ -136,7 +136,7 @@ pub(crate) struct Leaving {
 
 impl Leaving {
     /// True for the number of the TaskManager, and for that of its replacement.
-    pub fn has(&self, number: u32) -> bool {
+    pub(crate) fn has(&self, number: u32) -> bool {
         [self.number, self.replacement].contains(&number)
     }
 }

@@ -121,14 +121,14 @@ impl Snapshots {
     }
 
     /// Records a checkpoint, unless a later one is known. Flink caches its statistics, so they can go back in time.
-    pub fn note_checkpoint(&mut self, checkpoint: StateSnapshot) {
+    pub(crate) fn note_checkpoint(&mut self, checkpoint: StateSnapshot) {
         if !self.stopped && self.checkpoint.as_ref().is_none_or(|known| known.id <= checkpoint.id) {
             self.checkpoint = Some(checkpoint);
         }
     }
 
     /// Records a savepoint, unless a later one is known.
-    pub fn note_savepoint(&mut self, savepoint: StateSnapshot) {
+    pub(crate) fn note_savepoint(&mut self, savepoint: StateSnapshot) {
         if !self.stopped && self.savepoints.last().is_none_or(|known| known.id < savepoint.id) {
             self.savepoints.push(savepoint);
             keep_last(&mut self.savepoints, MAX_SAVEPOINTS);
@@ -137,7 +137,7 @@ impl Snapshots {
 
     /// Records the savepoint that the job was stopped with, which completes a pending stop. Flink's response has no
     /// checkpoint id, so the savepoint gets the next one unless the statistics have shown it.
-    pub fn note_stop(&mut self, path: &str, now_ms: u64) {
+    pub(crate) fn note_stop(&mut self, path: &str, now_ms: u64) {
         if self.latest().and_then(|latest| latest.path.as_deref()) != Some(path) {
             let id = self.latest().map_or(1, |latest| latest.id + 1);
             self.note_savepoint(StateSnapshot::new(id, Some(path.into()), now_ms));

@@ -44,6 +44,7 @@ pub struct Backend {
     pub is_native_only: bool,
     /// True for a batch job, which has no state that a restart could lose.
     pub is_batch: bool,
+    /// The fields that this release does not know.
     #[serde(flatten)]
     pub extra: Extra,
 }

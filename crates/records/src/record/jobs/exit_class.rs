@@ -107,7 +107,6 @@ mod tests {
         for text in released.split(' ') {
             assert_eq!(ExitClass::parse(text).map(|class| class.to_string()).as_deref(), Some(text));
         }
-        assert_eq!(ExitClass::parse(crate::jobs::TIME_LIMIT), Some(ExitClass::TimeLimit));
         assert_eq!(ExitClass::parse("java.io.IOException"), None);
     }
 }

@@ -17,7 +17,7 @@ pub(crate) struct FailedOn(Vec<NodeRef>);
 
 impl FailedOn {
     /// Returns the job's list, with the node of its last attempt.
-    pub fn after(job: &Job) -> Self {
+    pub(crate) fn after(job: &Job) -> Self {
         let Self(mut nodes) = job.failed_on();
         if let Some(last) = job.attempts.last() {
             nodes.retain(|node| *node != last.owner);
@@ -29,7 +29,7 @@ impl FailedOn {
 
     /// Returns the sets of nodes to avoid, in the order in which placement tries them. Each omits one more of the oldest
     /// failures, so a job that fails everywhere takes the nodes in turn. The last set is empty.
-    pub fn to_avoid(&self) -> impl Iterator<Item = &[NodeRef]> {
+    pub(crate) fn to_avoid(&self) -> impl Iterator<Item = &[NodeRef]> {
         (0..=self.0.len()).map(|oldest| &self.0[oldest..])
     }
 }

@@ -357,7 +357,7 @@ impl Job {
         self.attempts.iter().rev().take_while(|attempt| attempt.not_started).count()
     }
     /// True if main() may be started, for the first time or again.
-    pub fn may_start(&self) -> bool {
+    pub(crate) fn may_start(&self) -> bool {
         self.spec.may_move() || self.main_starts() == 0
     }
     /// True if the owner of the last attempt confirmed that it left no process behind, or if there was no attempt.

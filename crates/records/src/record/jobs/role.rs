@@ -39,7 +39,7 @@ impl JobRole {
     }
 
     /// Names the job's process in a sentence.
-    pub fn process_name(&self) -> &'static str {
+    pub(crate) fn process_name(&self) -> &'static str {
         match self {
             Self::Process | Self::SessionJob => "main()",
             Self::JobManager | Self::HeldJob | Self::Check => "the JobManager",

@@ -11,7 +11,7 @@ pub struct Labels(BTreeMap<String, String>);
 
 impl Labels {
     /// The maximum number of labels of a run. Each takes an operation in the transaction that ends its job.
-    pub const MAX_COUNT: usize = 16;
+    pub(crate) const MAX_COUNT: usize = 16;
     /// The maximum length of a key or a value, in bytes.
     pub const MAX_BYTES: usize = 63;
 

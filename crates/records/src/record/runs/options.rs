@@ -111,7 +111,7 @@ impl RunOptions {
     }
 
     /// Returns the priority, with the default applied.
-    pub fn effective_priority(&self) -> u32 {
+    pub(crate) fn effective_priority(&self) -> u32 {
         self.priority.unwrap_or(DEFAULT_PRIORITY)
     }
 

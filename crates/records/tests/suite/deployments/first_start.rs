@@ -10,14 +10,14 @@ const OLD_SAVEPOINT: &str = "s3://first";
 
 impl Model {
     /// Returns the apply of a file with this version and this `run.savepoint`.
-    pub fn file(&self, version: &str, savepoint: Option<&str>) -> Change {
+    pub(crate) fn file(&self, version: &str, savepoint: Option<&str>) -> Change {
         let mut run = self.template(version);
         run.stated.savepoint_path = savepoint.map(Into::into);
         Change::Apply(self.policy.clone(), Box::new(run))
     }
 
     /// Returns the valid snapshot with the most state, and that state.
-    pub fn newest_snapshot(&self) -> Option<(String, u64)> {
+    pub(crate) fn newest_snapshot(&self) -> Option<(String, u64)> {
         let valid = self.flink.files.iter().filter(|(path, _)| !self.flink.tainted.contains(*path));
         valid.max_by_key(|(_, state)| **state).map(|(path, state)| (path.clone(), *state))
     }

@@ -23,7 +23,7 @@ const CACHE_MS: u64 = 3_000;
 
 /// A job on the cluster. Its state is the number of records that it and its ancestors have processed.
 #[derive(Debug, Default, Clone)]
-pub struct FlinkJob {
+pub(crate) struct FlinkJob {
     pub ended: Option<JobState>,
     pub state: u64,
     pub version: String,
@@ -51,14 +51,14 @@ pub struct FlinkJob {
 }
 
 /// A job that Flink has started, and the state that it started from.
-pub struct Start {
+pub(crate) struct Start {
     pub id: JobId,
     pub version: String,
     pub state: u64,
 }
 
 #[derive(Default)]
-pub struct Flink {
+pub(crate) struct Flink {
     pub config: Config,
     pub kv: MemKv,
     pub now_ms: u64,
@@ -103,17 +103,17 @@ impl FlinkJob {
 }
 
 impl Flink {
-    pub fn new(config: Config, kv: MemKv) -> Self {
+    pub(crate) fn new(config: Config, kv: MemKv) -> Self {
         Self { config, kv, ..Self::default() }
     }
 
-    pub fn live(&self) -> Vec<JobId> {
+    pub(crate) fn live(&self) -> Vec<JobId> {
         let live = self.jobs.iter().filter(|(_, job)| job.ended.is_none() && !job.is_down);
         live.map(|(id, _)| id.clone()).collect()
     }
 
     /// Lets every running job process a record, and complete a checkpoint if checkpoints are enabled.
-    pub fn checkpoint(&mut self) {
+    pub(crate) fn checkpoint(&mut self) {
         for id in self.live() {
             let job = self.jobs.get_mut(&id).unwrap();
             if job.is_processing(self.now_ms) && (job.is_seen || self.config.is_application) {
@@ -166,7 +166,7 @@ impl Flink {
         }
     }
 
-    pub fn end(&mut self, id: &JobId, state: JobState) {
+    pub(crate) fn end(&mut self, id: &JobId, state: JobState) {
         let Some(job) = self.jobs.get_mut(id).filter(|job| job.ended.is_none() && !job.is_down) else {
             return;
         };
@@ -195,7 +195,7 @@ impl Flink {
         }
     }
 
-    pub fn submit(&mut self, id: &JobId, record: &Job) -> Result<(), String> {
+    pub(crate) fn submit(&mut self, id: &JobId, record: &Job) -> Result<(), String> {
         let (version, mut origin) = (record.spec.args[0].clone(), record.spec.savepoint_path.clone());
         if origin.as_deref() == Some(NEWEST_STATE) {
             origin =
@@ -263,7 +263,7 @@ impl Flink {
     }
 
     /// Restarts a job in place for a rescale or a move. A stateful job needs checkpoints to keep its progress.
-    pub fn planned_restart(&mut self, id: &JobId) {
+    pub(crate) fn planned_restart(&mut self, id: &JobId) {
         assert!(
             self.config.has_checkpoints || !self.config.is_stateful(),
             "P9: job {id} is moved without checkpoints"
@@ -277,7 +277,7 @@ impl Flink {
     }
 
     /// Kills a TaskManager. Flink restarts the job by itself, unless the plugin has disabled restarts.
-    pub fn kill_task_manager(&mut self) {
+    pub(crate) fn kill_task_manager(&mut self) {
         for id in self.live() {
             if !self.config.has_checkpoints && self.config.is_application && self.config.is_stateful() {
                 self.end(&id, JobState::Failed);
@@ -290,7 +290,7 @@ impl Flink {
     }
 
     /// Kills the JobManager. A session cluster has no high availability and forgets its jobs, but their files remain.
-    pub fn kill_job_manager(&mut self) {
+    pub(crate) fn kill_job_manager(&mut self) {
         if self.config.is_application {
             // A JobManager that is killed leaves its leader key behind.
             for id in self.live() {
@@ -306,7 +306,7 @@ impl Flink {
     }
 
     /// Starts the next JobManager of an application.
-    pub fn recover(&mut self, id: &JobId) {
+    pub(crate) fn recover(&mut self, id: &JobId) {
         let job = self.jobs.get_mut(id).unwrap();
         job.is_down = false;
         job.is_result_only = job.ended.is_some();
@@ -319,7 +319,7 @@ impl Flink {
 
     /// Does what the plugin does in a new JobManager if the previous one died during a stop: records the newest
     /// savepoint.
-    pub fn settle_stop(&mut self, id: &JobId) {
+    pub(crate) fn settle_stop(&mut self, id: &JobId) {
         let mut state = NewestState { is_stop_settled: true, ..self.newest[id].clone() };
         let own = self.files.keys().filter(|path| path.contains(&format!("savepoint-{id}")));
         if let Some(path) = own.max_by_key(|path| self.ids[*path]).filter(|path| self.ids[*path] > state.id) {
@@ -333,7 +333,7 @@ impl Flink {
 
     /// Takes a savepoint. One that does not stop the job is followed by a checkpoint, because the job's owner triggers
     /// one.
-    pub fn savepoint(&mut self, id: &JobId, stops: bool) -> Result<String, String> {
+    pub(crate) fn savepoint(&mut self, id: &JobId, stops: bool) -> Result<String, String> {
         if self.savepoints_fail || !self.jobs[id].is_processing(self.now_ms) {
             return Err("the savepoint failed".into());
         }
@@ -353,7 +353,7 @@ impl Flink {
         if self.stops_fail { Err("failed during stopping".into()) } else { Ok(savepoint.path.unwrap()) }
     }
 
-    pub fn settings(&self) -> Checkpointing {
+    pub(crate) fn settings(&self) -> Checkpointing {
         Checkpointing {
             interval_ms: if self.config.has_checkpoints { 4000 } else { 0 },
             retained_on_failure: !self.discards_checkpoints,
@@ -364,12 +364,12 @@ impl Flink {
     }
 
     /// Returns the job's checkpoint statistics. Flink's REST cache hides a start for `CACHE_MS`.
-    pub fn cached_report(&self, id: &JobId) -> Report {
+    pub(crate) fn cached_report(&self, id: &JobId) -> Report {
         self.report(id, self.jobs[id].running_since_ms + CACHE_MS < self.now_ms)
     }
 
     /// Returns the statistics as a caller sees them that has waited for the REST cache to expire.
-    pub fn fresh_report(&self, id: &JobId) -> Report {
+    pub(crate) fn fresh_report(&self, id: &JobId) -> Report {
         self.report(id, true)
     }
 
@@ -380,7 +380,7 @@ impl Flink {
 
     /// Returns the newest checkpoint in the job's directory, if any. The outer `None` means that the node cannot read
     /// the directory.
-    pub fn on_disk(&self, id: &JobId) -> Option<Option<StateSnapshot>> {
+    pub(crate) fn on_disk(&self, id: &JobId) -> Option<Option<StateSnapshot>> {
         let own = self.files.keys().filter(|path| path.contains(&format!("c/{id}/")));
         let newest = own.max_by_key(|path| self.ids[*path]);
         let newest = newest.map(|path| StateSnapshot::new(self.ids[path], Some(path.clone()), self.now_ms));

@@ -12,7 +12,7 @@ mod early_start;
 mod first_start;
 mod flink;
 mod interruptions;
-pub mod model;
+pub(crate) mod model;
 mod owner;
 mod problems;
 mod pruning;

@@ -26,7 +26,7 @@ use crate::world::{DEFAULT_SLOTS, FullChecks, NOW_MS, Proc, World, node, spec, s
 
 /// The configuration of a modelled deployment and of its Flink.
 #[derive(Debug, Clone, Copy)]
-pub struct Config {
+pub(crate) struct Config {
     pub has_checkpoints: bool,
     pub checkpoints_kept: u64,
     pub is_application: bool,
@@ -57,22 +57,22 @@ impl Default for Config {
 }
 
 impl Config {
-    pub fn application() -> Self {
+    pub(crate) fn application() -> Self {
         Self { is_application: true, has_local_files: false, ..Self::default() }
     }
 
-    pub fn starting_early() -> Self {
+    pub(crate) fn starting_early() -> Self {
         Self { holds_jobs: true, ..Self::application() }
     }
 
-    pub fn is_stateful(&self) -> bool {
+    pub(crate) fn is_stateful(&self) -> bool {
         self.mode != UpgradeMode::Stateless
     }
 }
 
 /// The offsets of the processes' wall clocks from the real time, which is Flink's `now_ms`. In a real cluster the
 /// hosts vote on the date, which corrects such offsets, but no timeout may depend on that.
-pub struct Clocks {
+pub(crate) struct Clocks {
     /// One offset for each dispatcher. The dispatchers take their steps in turn, and the first one also handles
     /// requests.
     pub dispatchers_ms: Vec<i64>,
@@ -82,11 +82,11 @@ pub struct Clocks {
 }
 
 /// The random bits that identify the first deployment.
-pub const RANDOM_BITS: u64 = 0xabc;
+pub(crate) const RANDOM_BITS: u64 = 0xabc;
 /// The real time at which the model begins.
 const START_MS: u64 = 1 << 40;
 
-pub struct Model {
+pub(crate) struct Model {
     /// The revision at which a step last wrote nothing, and when the next one was due.
     asleep: Cell<Option<(i64, u64)>>,
     pub world: World,
@@ -114,7 +114,7 @@ pub struct Model {
     tracker: Tracker,
 }
 
-pub fn key() -> DeploymentKey {
+pub(crate) fn key() -> DeploymentKey {
     DeploymentKey { name: "app".into() }
 }
 
@@ -138,11 +138,11 @@ fn flink_node(world: &World, flink_versions: &[&str], config: Config) -> Proc {
 }
 
 impl Model {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self::with_config(Config::default())
     }
 
-    pub fn with_config(config: Config) -> Self {
+    pub(crate) fn with_config(config: Config) -> Self {
         let (world, flink_versions) =
             (World { full_checks: FullChecks::EveryNthRevision(32), ..World::default() }, vec!["1.20"]);
         let (node, dispatcher) = (flink_node(&world, &flink_versions, config), world.dispatcher("d"));
@@ -173,11 +173,11 @@ impl Model {
     }
 
     /// Returns a deployment whose version `v1` is running and healthy.
-    pub fn running() -> Self {
+    pub(crate) fn running() -> Self {
         Self::running_with(Config::default())
     }
 
-    pub fn running_with(config: Config) -> Self {
+    pub(crate) fn running_with(config: Config) -> Self {
         let mut model = Self::with_config(config);
         model.apply("v1");
         model.until_status(Status::Running);
@@ -185,7 +185,7 @@ impl Model {
     }
 
     /// Returns the run template of a version.
-    pub fn template(&self, version: &str) -> RunTemplate {
+    pub(crate) fn template(&self, version: &str) -> RunTemplate {
         let (mut spec, mut stated) =
             (spec(&self.program, self.parallelism, RestartStrategy::default()), stated("d"));
         spec.engine = Engine::Flink;
@@ -202,12 +202,12 @@ impl Model {
         run
     }
 
-    pub fn request(&mut self, change: Change) -> Result<Changed, Rejection> {
+    pub(crate) fn request(&mut self, change: Change) -> Result<Changed, Rejection> {
         self.commit_request(change, None)
     }
 
     /// Like `request`, but the user chooses the state from which the next job starts.
-    pub fn request_from(&mut self, change: Change, start: StartFrom) -> Result<Changed, Rejection> {
+    pub(crate) fn request_from(&mut self, change: Change, start: StartFrom) -> Result<Changed, Rejection> {
         self.commit_request(change, Some(start))
     }
 
@@ -239,12 +239,12 @@ impl Model {
         if has_records || has_files { EarlierState::Found { newest: None } } else { EarlierState::Absent }
     }
 
-    pub fn exists(&self) -> bool {
+    pub(crate) fn exists(&self) -> bool {
         self.world.view().get(&key()).unwrap().is_some()
     }
 
     /// Admits a single run of this version.
-    pub fn submit_single(&mut self, version: &str, id: &JobId) {
+    pub(crate) fn submit_single(&mut self, version: &str, id: &JobId) {
         let (run, Proc { me, lease, .. }) = (self.template(version), &self.dispatcher);
         let mut request =
             Admission::new("single".parse().unwrap(), run.stated, id.clone(), run.spec, me.clone(), *lease);
@@ -254,15 +254,15 @@ impl Model {
     }
 
     /// Applies this version together with `self.policy`. Tests apply the running version again to change only the policy.
-    pub fn apply(&mut self, version: &str) -> Changed {
+    pub(crate) fn apply(&mut self, version: &str) -> Changed {
         self.request(Change::Apply(self.policy.clone(), Box::new(self.template(version)))).unwrap()
     }
 
-    pub fn record(&self) -> Deployment {
+    pub(crate) fn record(&self) -> Deployment {
         self.world.view().get(&key()).unwrap().unwrap().value
     }
 
-    pub fn job(&self) -> Option<(JobId, Job)> {
+    pub(crate) fn job(&self) -> Option<(JobId, Job)> {
         let record = self.world.view().get(&key()).unwrap();
         let id = match record {
             Some(record) => record.job().cloned()?,
@@ -274,25 +274,25 @@ impl Model {
 
     /// Returns the id of the current job. Panics if there is none.
     #[track_caller]
-    pub fn job_id(&self) -> JobId {
+    pub(crate) fn job_id(&self) -> JobId {
         let (id, _) = self.job().unwrap();
         id
     }
 
     /// Returns the record of the current job. Panics if there is none.
     #[track_caller]
-    pub fn job_record(&self) -> Job {
+    pub(crate) fn job_record(&self) -> Job {
         let (_, job) = self.job().unwrap();
         job
     }
 
     /// Plans a dispatcher's step on the records of its scope. The caller may commit it late, or never.
-    pub fn plan(&self) -> Plan<Stepped> {
+    pub(crate) fn plan(&self) -> Plan<Stepped> {
         self.plan_on(0)
     }
 
     /// Returns the time that a dispatcher passes to its planners.
-    pub fn time_of(&self, dispatcher: usize) -> Now {
+    pub(crate) fn time_of(&self, dispatcher: usize) -> Now {
         Now {
             date_ms: self.flink.now_ms.saturating_add_signed(self.clocks.dispatchers_ms[dispatcher]),
             steady_ms: self.clocks.has_steady_time.then(|| self.flink.now_ms - START_MS),
@@ -300,12 +300,12 @@ impl Model {
     }
 
     /// Returns the date that the node writes.
-    pub fn node_ms(&self) -> u64 {
+    pub(crate) fn node_ms(&self) -> u64 {
         self.flink.now_ms.saturating_add_signed(self.clocks.node_ms)
     }
 
     /// Upgrades the dispatchers from release 0.5.0.
-    pub fn upgrade_dispatchers(&mut self) {
+    pub(crate) fn upgrade_dispatchers(&mut self) {
         self.clocks.has_steady_time = true;
         self.asleep.set(None);
     }
@@ -336,13 +336,13 @@ impl Model {
     }
 
     /// Kills the dispatcher and starts a new one.
-    pub fn kill_dispatcher(&mut self) {
+    pub(crate) fn kill_dispatcher(&mut self) {
         self.world.kill(&self.dispatcher);
         self.dispatcher = self.world.dispatcher("d");
     }
 
     /// Kills the node, with an application's JobManager, and starts a new one.
-    pub fn kill_node(&mut self) {
+    pub(crate) fn kill_node(&mut self) {
         self.world.kill(&self.node);
         self.node = flink_node(&self.world, &self.flink_versions, self.flink.config);
         if self.flink.config.is_application {
@@ -350,12 +350,12 @@ impl Model {
         }
     }
 
-    pub fn kill_job_manager(&mut self) {
+    pub(crate) fn kill_job_manager(&mut self) {
         self.flink.kill_job_manager();
     }
 
     /// Replaces the records with those of `backup`, and does what `cluster unfreeze --resume` does.
-    pub fn restore(&mut self, backup: &View) {
+    pub(crate) fn restore(&mut self, backup: &View) {
         // `kill_node` ends the JobManager but starts a new node, whose lease must end too.
         self.kill_node();
         self.world.kill(&self.node);
@@ -380,7 +380,7 @@ impl Model {
     }
 
     /// Advances time by a second, and takes one step of each reconciler and one of the job's owner.
-    pub fn step(&mut self) {
+    pub(crate) fn step(&mut self) {
         self.flink.now_ms += 1000;
         if self.flink.config.is_application {
             self.reconcile_applications();
@@ -393,7 +393,7 @@ impl Model {
     }
 
     /// Takes one step a second. Unlike `run_secs`, it lets no checkpoint complete.
-    pub fn step_secs(&mut self, seconds: usize) {
+    pub(crate) fn step_secs(&mut self, seconds: usize) {
         for _ in 0..seconds {
             self.step();
         }
@@ -424,7 +424,7 @@ impl Model {
 
     /// Takes steps, with a checkpoint after every fourth, until the condition holds. Panics after 2,000 steps.
     #[track_caller]
-    pub fn until(&mut self, condition: impl Fn(&Self) -> bool) {
+    pub(crate) fn until(&mut self, condition: impl Fn(&Self) -> bool) {
         for number in 0..2000 {
             if condition(self) {
                 return;
@@ -444,28 +444,28 @@ impl Model {
     /// Takes steps until the deployment has this status. After a change, `Running` means that the change has either
     /// succeeded or been undone, so the caller must check which.
     #[track_caller]
-    pub fn until_status(&mut self, status: Status) {
+    pub(crate) fn until_status(&mut self, status: Status) {
         self.until(|model| model.record().status() == status);
     }
 
     /// Lets this many seconds pass, with steps and checkpoints.
-    pub fn run_secs(&mut self, seconds: u64) {
+    pub(crate) fn run_secs(&mut self, seconds: u64) {
         let end_ms = self.flink.now_ms + seconds * 1000;
         self.until(|model| model.flink.now_ms >= end_ms);
     }
 
     /// Returns the version and the initial state of the job that started last.
-    pub fn last_start(&self) -> (&str, u64) {
+    pub(crate) fn last_start(&self) -> (&str, u64) {
         let start = self.flink.starts.last().unwrap();
         (&start.version, start.state)
     }
 
-    pub fn last_started_version(&self) -> &str {
+    pub(crate) fn last_started_version(&self) -> &str {
         &self.flink.starts.last().unwrap().version
     }
 
     /// Returns the state from which the last job started. 0 is empty state.
-    pub fn last_initial_state(&self) -> u64 {
+    pub(crate) fn last_initial_state(&self) -> u64 {
         self.flink.starts.last().unwrap().state
     }
 }

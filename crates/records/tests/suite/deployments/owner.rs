@@ -29,7 +29,7 @@ impl Model {
     }
 
     /// Takes a step for each job that is held back for an early start (see `early_start`) or a check (see `checks`).
-    pub fn held_steps(&mut self) {
+    pub(crate) fn held_steps(&mut self) {
         for (JobKey { job: id }, job) in self.world.view().all::<JobKey>().unwrap() {
             if job.state.is_terminal() {
                 continue;
@@ -96,7 +96,7 @@ impl Model {
     }
 
     /// Takes the next step of the scheduler or of the job's owner: one transaction, or one request to Flink.
-    pub fn owner_step(&mut self) {
+    pub(crate) fn owner_step(&mut self) {
         let job = self.job().filter(|(_, job)| !job.state.is_terminal() && !job.role().holds_job_back());
         let Some((id, job)) = job else { return };
         let Some(epoch) = self.epoch_or_place(&id, &job) else { return };

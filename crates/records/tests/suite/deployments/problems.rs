@@ -21,7 +21,7 @@ fn report(model: &Model, problems: &[Problem]) {
     }
 }
 
-pub fn report_stall(model: &Model) {
+pub(crate) fn report_stall(model: &Model) {
     let cause = "Connection refused\n at Kafka";
     report(model, &[Problem::new(ProblemKind::StalledCheckpoints, model.node_ms(), cause)]);
 }

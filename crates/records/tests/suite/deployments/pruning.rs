@@ -58,7 +58,7 @@ impl Model {
     }
 
     /// Deletes every checkpoint that a prune with the widest selection would delete.
-    pub fn prune(&mut self) {
+    pub(crate) fn prune(&mut self) {
         for row in decide(&[self.world.view()], &self.entries(), &all_with_orphans()).unwrap() {
             let job = format!("/{}/", row.path.rsplit('/').next().unwrap());
             self.flink.files.retain(|path, _| row.status != Unused || !path.contains(&job));

@@ -23,7 +23,7 @@ fn assert_runs_from_last_savepoint(model: &mut Model, version: &str) {
 
 /// Checks that the deployment blocks for this reason, and that neither an apply nor a plain resume starts a job.
 #[track_caller]
-pub fn assert_blocked(model: &mut Model, reason: &str) {
+pub(crate) fn assert_blocked(model: &mut Model, reason: &str) {
     model.until_status(Status::Blocked);
     let (advice, starts) = (model.record().waits_for("app").unwrap(), model.flink.starts.len());
     assert!(advice.contains(reason) && advice.contains("--from-savepoint"), "{advice}");

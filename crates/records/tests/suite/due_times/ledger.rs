@@ -18,15 +18,20 @@ use crate::world::{FullChecks, drive_request};
 const DAY: u64 = 24 * 60;
 
 /// Returns a schedule that is due at 02:30, from 2027-01-01 on.
-pub fn nightly(overlap: Overlap) -> Model {
+pub(crate) fn nightly(overlap: Overlap) -> Model {
     Model::with_cron(overlap, "30 2 * * *")
 }
 
-pub fn backfill(from: &str, to: &str, selection: Selection, max_active: Option<u32>) -> ScheduleChange {
+pub(crate) fn backfill(
+    from: &str,
+    to: &str,
+    selection: Selection,
+    max_active: Option<u32>,
+) -> ScheduleChange {
     ScheduleChange::Backfill(BackfillRequest { range: Some((from.into(), to.into())), selection, max_active })
 }
 
-pub fn trigger(at: &str, rerun: bool) -> ScheduleChange {
+pub(crate) fn trigger(at: &str, rerun: bool) -> ScheduleChange {
     ScheduleChange::Trigger(TriggerRequest { at: Some(at.into()), rerun })
 }
 

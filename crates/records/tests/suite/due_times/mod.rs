@@ -6,7 +6,7 @@
 
 mod clocks;
 mod ledger;
-pub mod model;
+pub(crate) mod model;
 mod naive;
 
 use meta_client::TypedKey as _;

@@ -13,11 +13,11 @@ use records::{JobId, Plan, Rejection, View};
 
 use crate::world::{FullChecks, Proc, World, drive_request, job, spec, stated};
 
-pub const MINUTE: u64 = 60_000;
+pub(crate) const MINUTE: u64 = 60_000;
 /// 2027-01-01T00:00:00Z.
-pub const START: u64 = 1_798_761_600_000;
+pub(crate) const START: u64 = 1_798_761_600_000;
 
-pub struct Model {
+pub(crate) struct Model {
     pub world: World,
     pub now_ms: u64,
     pub policy: SchedulePolicy,
@@ -31,17 +31,17 @@ pub struct Model {
     ids: u128,
 }
 
-pub fn key() -> ScheduleKey {
+pub(crate) fn key() -> ScheduleKey {
     ScheduleKey { name: "s".into() }
 }
 
 impl Model {
     /// Returns a schedule that is due every minute, from one minute after [`START`].
-    pub fn new(overlap: Overlap) -> Self {
+    pub(crate) fn new(overlap: Overlap) -> Self {
         Self::with_cron(overlap, "* * * * *")
     }
 
-    pub fn with_cron(overlap: Overlap, cron: &str) -> Self {
+    pub(crate) fn with_cron(overlap: Overlap, cron: &str) -> Self {
         let world = World { full_checks: FullChecks::EveryNthRevision(8), ..World::default() };
         let (node, dispatcher) = (world.server("n"), world.dispatcher("d"));
         let (program, mut policy) = (world.package("p:1", &node, "x"), SchedulePolicy::default());
@@ -56,7 +56,7 @@ impl Model {
         model
     }
 
-    pub fn request_with_id(
+    pub(crate) fn request_with_id(
         &mut self,
         id: &str,
         change: ScheduleChange,
@@ -68,21 +68,21 @@ impl Model {
         Ok(self.world.commit(plan).unwrap())
     }
 
-    pub fn request(&mut self, change: ScheduleChange) -> Result<ScheduleChanged, Rejection> {
+    pub(crate) fn request(&mut self, change: ScheduleChange) -> Result<ScheduleChanged, Rejection> {
         self.ids += 1;
         self.request_with_id(&self.ids.to_string(), change)
     }
 
-    pub fn apply(&mut self) -> Result<ScheduleChanged, Rejection> {
+    pub(crate) fn apply(&mut self) -> Result<ScheduleChanged, Rejection> {
         self.request(ScheduleChange::Apply(self.policy.clone(), Box::new(self.run.clone())))
     }
 
-    pub fn record(&self) -> Schedule {
+    pub(crate) fn record(&self) -> Schedule {
         self.world.view().get(&key()).unwrap().unwrap().value
     }
 
     /// Plans the step of a dispatcher whose clock shows `now_ms`. The caller may commit it late, or never.
-    pub fn plan(&mut self, now_ms: u64) -> Plan<Advanced> {
+    pub(crate) fn plan(&mut self, now_ms: u64) -> Plan<Advanced> {
         self.ids += 1;
         let mut request =
             Advance::new(Tick::new(self.dispatcher.me.clone(), self.dispatcher.lease, now_ms), job(self.ids));
@@ -93,13 +93,13 @@ impl Model {
     }
 
     /// Sets the clock to some minutes after [`START`], and takes every step that is due.
-    pub fn run_at_minute(&mut self, minutes: u64) {
+    pub(crate) fn run_at_minute(&mut self, minutes: u64) {
         self.now_ms = START + minutes * MINUTE;
         self.settle();
     }
 
     /// Takes every step that is due.
-    pub fn settle(&mut self) {
+    pub(crate) fn settle(&mut self) {
         for _ in 0..200 {
             let plan = self.plan(self.now_ms);
             if plan.is_empty() {
@@ -111,24 +111,24 @@ impl Model {
     }
 
     /// Returns the jobs that have not ended, oldest first.
-    pub fn live(&self) -> Vec<(JobId, Job)> {
+    pub(crate) fn live(&self) -> Vec<(JobId, Job)> {
         let jobs = self.world.view().all::<JobKey>().unwrap().into_iter();
         jobs.filter(|(_, job)| !job.state.is_terminal()).map(|(key, job)| (key.job, job.value)).collect()
     }
 
-    pub fn oldest_live_job(&self) -> Job {
+    pub(crate) fn oldest_live_job(&self) -> Job {
         let (_, job) = self.live().remove(0);
         job
     }
 
     /// Places a job and starts it, and returns its owner's epoch.
-    pub fn launch(&self, id: &JobId) -> i64 {
+    pub(crate) fn launch(&self, id: &JobId) -> i64 {
         self.world.must(|view| jobs::drive(view, &drive_request(id)));
         self.world.launch(id, &self.node)
     }
 
     /// Ends the oldest live job, if there is one. A job with a cancel request ends as cancelled.
-    pub fn end(&self, state: JobState) {
+    pub(crate) fn end(&self, state: JobState) {
         let Some((id, _)) = self.live().into_iter().next() else { return };
         if self.world.view().get(&JobCancelKey::new(&id)).unwrap().is_some() {
             return self.cancel(&id);
@@ -139,14 +139,14 @@ impl Model {
         self.world.on(&self.node).must(|view| jobs::ended(view, &id, epoch, &ending, Usage::default()));
     }
 
-    pub fn cancel(&self, job: &JobId) {
+    pub(crate) fn cancel(&self, job: &JobId) {
         let request =
             jobs::Cancel { job: job.clone(), reason: String::new(), retention: 0, now_ms: self.now_ms };
         self.world.must(|view| jobs::cancel_by_force(view, &request));
     }
 
     /// Deletes the records of all runs and jobs, as their retentions do, unless a job is live.
-    pub fn expire_runs(&self) {
+    pub(crate) fn expire_runs(&self) {
         let prefixes =
             "/job/ /job-cancel/ /job-index/ /job-live/ /run/ /run-index/ /run-live/ /run-owner/ /run-token/"
                 .split(' ');
@@ -161,7 +161,7 @@ impl Model {
     }
 
     /// Summarizes the history, with due times in minutes after [`START`].
-    pub fn history(&self) -> String {
+    pub(crate) fn history(&self) -> String {
         let minute = |ms: u64| (ms as i64 - START as i64) / MINUTE as i64;
         let entries = self.record().history.into_iter().map(|entry| {
             let last = if entry.last_due == entry.due {

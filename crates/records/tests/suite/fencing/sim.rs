@@ -14,19 +14,19 @@ use records::{View, nodes, packages};
 
 use crate::world::{DEFAULT_SLOTS, FullChecks, Proc, World, admit_request, begin, drive_request, job, node};
 
-pub const TTL_MS: u64 = 15_000;
+pub(crate) const TTL_MS: u64 = 15_000;
 /// The smallest safety margin that a node accepts.
 const MARGIN_MS: u64 = TTL_MS / 50;
 const STEP_MS: u64 = 100;
 
 /// The indexes of the processes. The dispatchers follow.
-pub const STORE: usize = 0;
-pub const NODE: usize = 1;
-pub const PROCESSES: usize = 5;
+pub(crate) const STORE: usize = 0;
+pub(crate) const NODE: usize = 1;
+pub(crate) const PROCESSES: usize = 5;
 
 /// An injected bug, which breaks one rule of `records::fencing`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Bug {
+pub(crate) enum Bug {
     OneWitnessSuffices,
     PromiseCountsFromItsReceipt,
     NoOutageTimeout,
@@ -106,7 +106,7 @@ struct Process {
     rounds: BTreeMap<u64, BTreeSet<(String, LeaseId)>>,
 }
 
-pub struct Config {
+pub(crate) struct Config {
     pub seed: u64,
     pub dispatchers: usize,
     /// How long the job may run on promises alone.
@@ -114,7 +114,7 @@ pub struct Config {
     pub bug: Option<Bug>,
 }
 
-pub struct Sim {
+pub(crate) struct Sim {
     world: World,
     program: PackageRef,
     epoch: i64,
@@ -146,7 +146,7 @@ pub struct Sim {
 }
 
 impl Sim {
-    pub fn new(Config { seed, dispatchers, outage_ms, bug }: Config) -> Self {
+    pub(crate) fn new(Config { seed, dispatchers, outage_ms, bug }: Config) -> Self {
         let world = World { full_checks: FullChecks::Never, allows_replay: true, ..World::default() };
         let (owner, admitting) = (world.server("n"), world.dispatcher("admitting"));
         let program = world.package("p:1", &owner, "x");
@@ -189,7 +189,7 @@ impl Sim {
     }
 
     /// Returns a random number below `limit`.
-    pub fn random_below(&mut self, limit: u64) -> u64 {
+    pub(crate) fn random_below(&mut self, limit: u64) -> u64 {
         self.rng_state ^= self.rng_state << 13;
         self.rng_state ^= self.rng_state >> 7;
         self.rng_state ^= self.rng_state << 17;
@@ -197,34 +197,34 @@ impl Sim {
     }
 
     /// Starts or restarts a process in its existing work directory.
-    pub fn start(&mut self, at: usize) {
+    pub(crate) fn start(&mut self, at: usize) {
         let Process { boot, rate, .. } = self.processes[at];
         let (started_ms, promises) = (self.clock(at), Some(Promises::new(self.ids[at].clone())));
         self.processes[at] =
             Process { boot: boot + 1, is_up: true, rate, started_ms, promises, ..Process::default() };
     }
 
-    pub fn kill(&mut self, at: usize) {
+    pub(crate) fn kill(&mut self, at: usize) {
         self.processes[at].is_up = false;
     }
 
     /// Starts a dispatcher that has never been in the cluster.
-    pub fn start_new_dispatcher(&mut self, at: usize) {
+    pub(crate) fn start_new_dispatcher(&mut self, at: usize) {
         self.sequence += 1;
         self.ids[at] = format!("d{at}-{}", self.sequence);
         self.start(at);
     }
 
-    pub fn freeze(&mut self, at: usize, ms: u64) {
+    pub(crate) fn freeze(&mut self, at: usize, ms: u64) {
         self.processes[at].frozen_until_ms = self.now_ms + ms;
     }
 
-    pub fn heal_network(&mut self) {
+    pub(crate) fn heal_network(&mut self) {
         self.links = [[true; PROCESSES]; PROCESSES];
     }
 
     /// Partitions `side` from the other processes.
-    pub fn partition(&mut self, side: &[usize]) {
+    pub(crate) fn partition(&mut self, side: &[usize]) {
         for (from, row) in self.links.iter_mut().enumerate() {
             for (to, link) in row.iter_mut().enumerate() {
                 *link = side.contains(&from) == side.contains(&to);
@@ -233,7 +233,7 @@ impl Sim {
     }
 
     /// Advances time. Fails if the job still runs after it has lost its owner.
-    pub fn run_ms(&mut self, ms: u64) -> Result<(), String> {
+    pub(crate) fn run_ms(&mut self, ms: u64) -> Result<(), String> {
         let end_ms = self.now_ms + ms;
         while self.now_ms < end_ms {
             self.now_ms += STEP_MS;

@@ -14,12 +14,12 @@ use records::{JobId, Plan, Rejection, TriggerId, TxnBuilder, View};
 
 use crate::world::{FullChecks, Proc, World, admit_request, drive_request, job};
 
-pub const LABELS: [(&str, &str); 3] = [("team", "a"), ("team", "a/b"), ("tier", "x=1")];
-pub const USERS: [&str; 2] = ["alice", "bob"];
-pub const NODES: [&str; 2] = ["n1", "n2"];
+pub(crate) const LABELS: [(&str, &str); 3] = [("team", "a"), ("team", "a/b"), ("tier", "x=1")];
+pub(crate) const USERS: [&str; 2] = ["alice", "bob"];
+pub(crate) const NODES: [&str; 2] = ["n1", "n2"];
 const RETENTION: Duration = Duration::from_secs(60);
 
-pub struct Workload {
+pub(crate) struct Workload {
     pub world: World,
     pub now_ms: u64,
     rng_state: u64,
@@ -33,7 +33,7 @@ pub struct Workload {
 }
 
 impl Workload {
-    pub fn with_seed(seed: u64) -> Self {
+    pub(crate) fn with_seed(seed: u64) -> Self {
         // Other tests check the invariants, which would take most of the time here.
         let world = World { allows_replay: true, full_checks: FullChecks::Never, ..World::default() };
         let nodes = Vec::from(NODES.map(|name| world.server_with_slots(name, 1000)));
@@ -60,28 +60,28 @@ impl Workload {
         workload
     }
 
-    pub fn random_below(&mut self, bound: usize) -> usize {
+    pub(crate) fn random_below(&mut self, bound: usize) -> usize {
         self.rng_state =
             self.rng_state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.rng_state >> 33) as usize % bound
     }
 
     /// Returns a random one of `items` once in `odds` calls, and `None` otherwise.
-    pub fn pick_one_time_in<T: Copy>(&mut self, odds: usize, items: &[T]) -> Option<T> {
+    pub(crate) fn pick_one_time_in<T: Copy>(&mut self, odds: usize, items: &[T]) -> Option<T> {
         items.get(self.random_below(odds * items.len())).copied()
     }
 
-    pub fn write(&self, txn: TxnBuilder) {
+    pub(crate) fn write(&self, txn: TxnBuilder) {
         self.world.kv.apply_txn(txn.returning(()).txn()).unwrap();
     }
 
-    pub fn trust_indexes(&self, is_trusted: bool) {
+    pub(crate) fn trust_indexes(&self, is_trusted: bool) {
         let (txn, key) = (TxnBuilder::new(), IndexStatusKey::current());
         self.write(if is_trusted { txn.put(&key, &IndexStatus::default()) } else { txn.delete(&key) });
     }
 
     /// Admits a run. Several share a millisecond, and their trigger ids sort differently from their job ids.
-    pub fn admit(&mut self) {
+    pub(crate) fn admit(&mut self) {
         self.now_ms += self.random_below(2) as u64;
         let number = self.admitted.len();
         let trigger = format!("{}{number}", ["a", "~", "a/", "%"][self.random_below(4)]);
@@ -116,7 +116,7 @@ impl Workload {
     }
 
     /// Advances one of the latest runs, or its job, by a step. It never deletes a record.
-    pub fn progress(&mut self) {
+    pub(crate) fn progress(&mut self) {
         let index = self.admitted.len() - 1 - self.random_below(self.admitted.len().min(8));
         let (trigger, id) = self.admitted[index].clone();
         let (run_retention, retention, now_ms) = (self.run_retention, self.job_retention, self.now_ms);
@@ -157,7 +157,7 @@ impl Workload {
     }
 
     /// Takes any step, including those that remove records.
-    pub fn step(&mut self) {
+    pub(crate) fn step(&mut self) {
         match self.random_below(200) {
             _ if self.admitted.is_empty() => self.admit(),
             0..=29 => self.admit(),

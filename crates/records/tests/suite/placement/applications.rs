@@ -16,7 +16,7 @@ use super::read;
 use crate::world::{Created, JITTER_SEED};
 
 /// Returns a cluster with one 4 GiB node for each of these Flink versions.
-pub fn with_flink_nodes(versions: &[&str]) -> Cluster {
+pub(crate) fn with_flink_nodes(versions: &[&str]) -> Cluster {
     let mut cluster = Cluster::with_dispatchers(2);
     for (number, version) in versions.iter().enumerate() {
         cluster.start_with_flink(&format!("n{number}"), Capacity { slots: 4, gib: 4, cpus: 4 }, version);
@@ -25,14 +25,14 @@ pub fn with_flink_nodes(versions: &[&str]) -> Cluster {
 }
 
 /// Submits an application with one 2 GiB TaskManager for each slot. Its JobManager takes 1600 MiB.
-pub fn submit_application(cluster: &mut Cluster, slots: Slots) -> JobId {
+pub(crate) fn submit_application(cluster: &mut Cluster, slots: Slots) -> JobId {
     let id = cluster.submit("u", slots, json!({ "mode": "application", "memory": "2GiB" }));
     assert_eq!(reconcile(cluster), [Due::Prepare]);
     id
 }
 
 /// Takes the steps that are due, as a dispatcher of a secured cluster does, and returns them.
-pub fn reconcile(cluster: &Cluster) -> Vec<Due> {
+pub(crate) fn reconcile(cluster: &Cluster) -> Vec<Due> {
     let (due, now_ms) = (Tracker::default().due(&cluster.world.view()).unwrap(), cluster.now_ms);
     for (id, step) in &due {
         let ui_key = 7;
@@ -52,7 +52,7 @@ pub fn reconcile(cluster: &Cluster) -> Vec<Due> {
     due.into_iter().map(|(_, step)| step).collect()
 }
 
-pub fn task_managers(cluster: &Cluster, id: &JobId) -> Vec<JobId> {
+pub(crate) fn task_managers(cluster: &Cluster, id: &JobId) -> Vec<JobId> {
     cluster.record(id).task_manager_jobs(id).into_iter().map(|(_, job)| job).collect()
 }
 
@@ -169,7 +169,7 @@ fn an_ended_task_manager_is_replaced_and_nothing_outlives_the_application() {
 }
 
 /// Reports that a JobManager or TaskManager was killed after it had started its job.
-pub fn kill_process(cluster: &Cluster, id: &JobId) {
+pub(crate) fn kill_process(cluster: &Cluster, id: &JobId) {
     report_signal_9(cluster, id, "KILLED", Created::Yes);
 }
 

@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use crate::world::{FullChecks, JITTER_SEED, PACKAGE_BYTES, Proc, World, admit_request, job, node};
 
-pub const GIB: u64 = 1 << 30;
+pub(crate) const GIB: u64 = 1 << 30;
 /// Late enough that a test can set a clock back by months.
 const START_MS: u64 = 1 << 40;
 
@@ -35,13 +35,13 @@ impl From<Capacity> for Resources {
 }
 
 /// The number of slots that a job needs, which is its parallelism.
-pub struct Slots(pub u32);
+pub(crate) struct Slots(pub u32);
 
 /// The only key with which [`FakeCipher`] can decrypt.
-pub const KNOWN_KEY: &str = "k";
+pub(crate) const KNOWN_KEY: &str = "k";
 
 /// A cipher whose "ciphertext" is the value itself. It seals `VALUE` for a node as `VALUE for NODE`.
-pub struct FakeCipher;
+pub(crate) struct FakeCipher;
 
 impl Cipher for FakeCipher {
     fn decrypt(&self, _: &str, value: &Encrypted) -> Result<Vec<u8>, String> {
@@ -57,7 +57,7 @@ impl Cipher for FakeCipher {
     }
 }
 
-pub struct Cluster {
+pub(crate) struct Cluster {
     pub world: World,
     /// The real time, which is also the cluster's steady (monotonic) time.
     pub now_ms: u64,
@@ -76,7 +76,7 @@ pub struct Cluster {
 
 impl Cluster {
     /// Returns a cluster in which no node can run jobs yet.
-    pub fn with_dispatchers(dispatchers: usize) -> Self {
+    pub(crate) fn with_dispatchers(dispatchers: usize) -> Self {
         let world = World { full_checks: FullChecks::EveryNthRevision(16), ..World::default() };
         let program = world.package("p:1", &world.server_with_slots("holder", 0), "x");
         let dispatchers =
@@ -96,12 +96,12 @@ impl Cluster {
     }
 
     /// Starts a node without Flink, after killing any node of the same name.
-    pub fn start_in_zone(&mut self, name: &str, capacity: impl Into<Resources>, zone: &str) {
+    pub(crate) fn start_in_zone(&mut self, name: &str, capacity: impl Into<Resources>, zone: &str) {
         self.start_node(name, capacity.into(), zone, None);
     }
 
     /// Starts a node that has this Flink version. The nodes with one version share a zone.
-    pub fn start_with_flink(&mut self, name: &str, capacity: Capacity, version: &str) {
+    pub(crate) fn start_with_flink(&mut self, name: &str, capacity: Capacity, version: &str) {
         self.start_node(name, capacity.into(), version, Some(version));
     }
 
@@ -131,17 +131,17 @@ impl Cluster {
         self.nodes.insert(name.to_owned(), server);
     }
 
-    pub fn now(&self) -> Now {
+    pub(crate) fn now(&self) -> Now {
         Now { date_ms: self.now_ms.saturating_add_signed(self.skew_ms), steady_ms: Some(self.now_ms) }
     }
 
-    pub fn set_quota(&self, user: &str, caps: Value) {
+    pub(crate) fn set_quota(&self, user: &str, caps: Value) {
         let caps: Caps = serde_json::from_value(caps).unwrap();
         self.world.must(|view| quotas::set(view, user, caps));
     }
 
     /// Admits a run. The dispatchers take turns.
-    pub fn submit(&mut self, user: &str, Slots(slots): Slots, options: Value) -> JobId {
+    pub(crate) fn submit(&mut self, user: &str, Slots(slots): Slots, options: Value) -> JobId {
         self.admitted += 1;
         let (dispatcher, _) = &self.dispatchers[self.admitted as usize % self.dispatchers.len()];
         let mut request =
@@ -160,7 +160,7 @@ impl Cluster {
     }
 
     /// Runs one round of a dispatcher's scheduler on `view`, which may be stale. Commits the steps that do not conflict.
-    pub fn run_scheduler(&mut self, dispatcher: usize, view: &View) {
+    pub(crate) fn run_scheduler(&mut self, dispatcher: usize, view: &View) {
         let now = self.now();
         let (proc, scheduler) = &mut self.dispatchers[dispatcher];
         let mut round = Round::new(&proc.me.node, self.now_ms, now.date_ms, &FakeCipher);
@@ -183,7 +183,7 @@ impl Cluster {
     }
 
     /// Lets every node claim and start what is placed on it, and returns those jobs.
-    pub fn claim_and_start(&self) -> Vec<JobId> {
+    pub(crate) fn claim_and_start(&self) -> Vec<JobId> {
         let (mut started, view) = (Vec::new(), self.world.view());
         for (id, found) in jobs::ownerless(&view).unwrap() {
             let Some(server) = self.nodes.values().find(|server| jobs::is_claimable(&found, &server.me))
@@ -223,7 +223,7 @@ impl Cluster {
     }
 
     /// Advances the clock by a second, and returns the jobs that start.
-    pub fn tick(&mut self) -> Vec<JobId> {
+    pub(crate) fn tick(&mut self) -> Vec<JobId> {
         self.now_ms += 1000;
         for dispatcher in 0..self.dispatchers.len() {
             self.run_scheduler(dispatcher, &self.world.view());
@@ -232,12 +232,12 @@ impl Cluster {
     }
 
     /// Runs ticks until the job starts. Returns false if it has not started after 60.
-    pub fn starts_within_a_minute(&mut self, id: &JobId) -> bool {
+    pub(crate) fn starts_within_a_minute(&mut self, id: &JobId) -> bool {
         (0..60).any(|_| self.tick().contains(id))
     }
 
     /// Ends a job that has an owner.
-    pub fn finish(&self, id: &JobId) {
+    pub(crate) fn finish(&self, id: &JobId) {
         let epoch = self.world.view().get(&JobOwnerKey::new(id)).unwrap().unwrap().create_revision;
         let exit = Exit { class: None, text: String::new(), code: Some(0), signal: None };
         let end =
@@ -246,7 +246,7 @@ impl Cluster {
     }
 
     /// Reports that the main() of a job that has an owner has failed after running for `ran_ms`.
-    pub fn fail_after_ms(&self, id: &JobId, ran_ms: u64) {
+    pub(crate) fn fail_after_ms(&self, id: &JobId, ran_ms: u64) {
         let epoch = self.world.view().get(&JobOwnerKey::new(id)).unwrap().unwrap().create_revision;
         let exit = Exit { code: Some(1), ..Exit::default() };
         let ending =
@@ -255,18 +255,18 @@ impl Cluster {
         self.world.must(|view| jobs::main_failed(view, id, epoch, &failure, Usage::default()));
     }
 
-    pub fn record(&self, id: &JobId) -> Job {
+    pub(crate) fn record(&self, id: &JobId) -> Job {
         self.world.view().get(&JobKey::new(id)).unwrap().unwrap().value
     }
 
     /// Returns the node that owns a job.
-    pub fn owner(&self, id: &JobId) -> Option<String> {
+    pub(crate) fn owner(&self, id: &JobId) -> Option<String> {
         self.world.view().get(&JobOwnerKey::new(id)).unwrap().map(|owner| owner.value.node)
     }
 
     /// Runs two ticks, and checks that no job starts and that this job's wait reason contains `text`.
     #[track_caller]
-    pub fn assert_waits(&mut self, id: &JobId, text: &str) {
+    pub(crate) fn assert_waits(&mut self, id: &JobId, text: &str) {
         assert_eq!([self.tick(), self.tick()].concat(), []);
         let reason = self.record(id).waiting.unwrap_or_default();
         assert!(reason.contains(text), "{reason:?}");

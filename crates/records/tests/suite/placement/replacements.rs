@@ -21,7 +21,7 @@ fn with_standby_nodes(count: usize) -> Cluster {
 }
 
 /// Advertises the capability for standby JobManagers on every live process.
-pub fn allow_standbys(cluster: &Cluster) {
+pub(crate) fn allow_standbys(cluster: &Cluster) {
     for (id, mut node) in nodes::live(&cluster.world.view()).unwrap() {
         node.value.advertise(Capability::STANDBY_JOB_MANAGERS);
         cluster.world.must(|view| nodes::update(view, &id, &node));
@@ -29,7 +29,7 @@ pub fn allow_standbys(cluster: &Cluster) {
 }
 
 /// Returns the epoch (fencing token) of the job's current owner.
-pub fn epoch(cluster: &Cluster, id: &JobId) -> i64 {
+pub(crate) fn epoch(cluster: &Cluster, id: &JobId) -> i64 {
     cluster.world.view().created_at(&JobOwnerKey::new(id)).unwrap().unwrap()
 }
 

@@ -11,7 +11,7 @@ use crate::shipped::prebuilt_or_debug;
 use crate::tools::step;
 
 /// Runs every check. With `--short`, it needs no control plane, and runs only the default installation's pods.
-pub fn run(is_short: bool) -> anyhow::Result<Outcome> {
+pub(crate) fn run(is_short: bool) -> anyhow::Result<Outcome> {
     if let Some(skipped) = containers::skip_reason(&["helm", "java", "openssl"]) {
         return Ok(skipped);
     }

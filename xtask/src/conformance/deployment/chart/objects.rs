@@ -14,7 +14,7 @@ use crate::conformance::deployment::{certificates, items, scratch, text};
 use crate::tools;
 
 /// Runs `helm lint`. Checks that the error for each invalid value names its cause, and that the alert rules are rendered.
-pub fn lint() -> anyhow::Result<()> {
+pub(crate) fn lint() -> anyhow::Result<()> {
     for values in ["", ALL_OPTIONS] {
         tools::output(&mut helm(&["lint", "--strict", CHART], values))?;
     }
@@ -38,7 +38,7 @@ pub fn lint() -> anyhow::Result<()> {
     Ok(())
 }
 
-pub fn check(binaries: &Path) -> anyhow::Result<()> {
+pub(crate) fn check(binaries: &Path) -> anyhow::Result<()> {
     // `jobEgress` restricts the jobs' outgoing traffic. `admits_openshift_dns` checks that DNS is still allowed.
     let objects = render("networkPolicy.jobEgress[0].to[0].ipBlock.cidr=192.0.2.0/24")?;
     let results = [

@@ -21,7 +21,7 @@ use crate::tools::{self, step};
 const NODE_KEY: &str = "/etc/metastore/tls/tls.key"; // A node's private key, which jobs must not read.
 
 /// With `is_short`, runs only the first three steps.
-pub fn run(binaries: &Path, is_short: bool) -> anyhow::Result<()> {
+pub(crate) fn run(binaries: &Path, is_short: bool) -> anyhow::Result<()> {
     let mut cluster = Cluster::new("chart-default", binaries)?;
     step("pods start before their peers and names exist", || first_start(&mut cluster))?;
     step("the rollout pod observes the servers", || observe_from_rollout(&mut cluster))?;

@@ -31,7 +31,7 @@ const IDLE_PASSES: usize = 3;
 type EnvVars<'a> = &'a [(&'a str, &'a str)];
 
 /// Runs the scenarios on one release, each from the state that the previous one left.
-pub fn run(binaries: &Path) -> anyhow::Result<()> {
+pub(crate) fn run(binaries: &Path) -> anyhow::Result<()> {
     let mut release = Release { plane: ControlPlane::start(binaries)?, uids: BTreeMap::new() };
     step("an upgrade of the released chart while a replica is down", || {
         upgrade_released_chart(&mut release)

@@ -28,11 +28,11 @@ const DECISIONS: [(&str, &str); 13] = [
 ];
 
 /// Returns a shell program that runs `commands` with the script's functions.
-pub fn with_functions(commands: &str) -> String {
+pub(crate) fn with_functions(commands: &str) -> String {
     format!("source {CHART}/files/rollout.sh\n{commands}")
 }
 
-pub fn check_decisions() -> anyhow::Result<()> {
+pub(crate) fn check_decisions() -> anyhow::Result<()> {
     for (states, expected) in DECISIONS {
         let program = with_functions(&format!("choose {states}"));
         let choice = tools::output(&mut tools::program("bash", &["-c", &program]))?;

@@ -14,7 +14,7 @@ const USER: &str = "operator";
 const PASSWORD: &str = "not-a-real-secret";
 
 /// Starts MinIO with the bucket and the Secrets that the Helm values in `manifests::S3` name.
-pub fn start(cluster: &mut Cluster) -> anyhow::Result<Container> {
+pub(crate) fn start(cluster: &mut Cluster) -> anyhow::Result<Container> {
     let identity = fs::read_to_string(tools::root().join("crates/metactl/testdata/backup-v2.key"))?;
     for (secret, key, value) in [
         ("aws", "AWS_ACCESS_KEY_ID", USER),

@@ -79,7 +79,12 @@ pub(in crate::console) struct Window<'a> {
 }
 
 impl<'a> Window<'a> {
-    pub fn new(history: &'a [Totals], current: Option<&'a Totals>, length_ms: u64, now_ms: u64) -> Self {
+    pub(crate) fn new(
+        history: &'a [Totals],
+        current: Option<&'a Totals>,
+        length_ms: u64,
+        now_ms: u64,
+    ) -> Self {
         let since_ms = now_ms.saturating_sub(length_ms);
         let points = &history[history.partition_point(|point| point.at < since_ms)..];
         Self { since_ms, length_ms, points, current }

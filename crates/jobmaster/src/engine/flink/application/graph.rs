@@ -92,14 +92,14 @@ pub(super) fn settings(job: &Job, dir: &AttemptDir, state_dir: &str) -> Vec<Sett
 
 impl GraphReport {
     /// Reads the disk.
-    pub fn read(dir: &AttemptDir) -> Self {
+    pub(crate) fn read(dir: &AttemptDir) -> Self {
         let report = REPORT.read(dir).and_then(|text| serde_json::from_str(&text).ok());
         let reason = "Flink's plugin has reported nothing; run its install.sh again after an upgrade";
         report.unwrap_or_else(|| Self { unplanned: Some(reason.to_owned()), ..Self::default() })
     }
 
     /// Returns the warnings of a job that may start, or why Flink would not restore its state.
-    pub fn verdict(&self, check: Option<&StateCheck>, is_sql: bool) -> Result<Vec<String>, String> {
+    pub(crate) fn verdict(&self, check: Option<&StateCheck>, is_sql: bool) -> Result<Vec<String>, String> {
         if let Some(reason) = &self.unplanned {
             return Ok(vec![format!("the job's graph is not checked: {reason}")]);
         } else if let Some(reason) = &self.unusable {

@@ -34,20 +34,20 @@ pub(in crate::engine) struct Task {
 
 impl FlinkHelper {
     /// See [`Helper::new`].
-    pub fn new(work_dir: &Path, name: &str, home: &Path) -> Self {
+    pub(crate) fn new(work_dir: &Path, name: &str, home: &Path) -> Self {
         Self { helper: Helper::new(work_dir, name), home: home.to_owned() }
     }
 
-    pub fn dir(&self) -> &AttemptDir {
+    pub(crate) fn dir(&self) -> &AttemptDir {
         &self.helper.dir
     }
 
-    pub fn configuration(&self) -> PathBuf {
+    pub(crate) fn configuration(&self) -> PathBuf {
         self.dir().path().join(PRIVATE_CONFIGURATION)
     }
 
     /// Returns when the program has succeeded. Its results are in its working directory.
-    pub async fn run(&self, options: &NodeOptions, task: Task) -> Result<(), String> {
+    pub(crate) async fn run(&self, options: &NodeOptions, task: Task) -> Result<(), String> {
         let program = task.program.display().to_string();
         let exit = self.until_exit(options, task).await?;
         if exit.is_success() {
@@ -60,7 +60,7 @@ impl FlinkHelper {
     }
 
     /// Returns how the program has ended, or why that is unknown.
-    pub async fn until_exit(&self, options: &NodeOptions, task: Task) -> Result<ExitRecord, String> {
+    pub(crate) async fn until_exit(&self, options: &NodeOptions, task: Task) -> Result<ExitRecord, String> {
         let Task { program: path, args, mut variables, settings, files, timeout } = task;
         let (private, logs) = (self.configuration(), self.dir().current_dir().join("log"));
         variables.extend(script_variables(&private, &logs, self.dir()));

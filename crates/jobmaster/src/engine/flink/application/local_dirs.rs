@@ -92,7 +92,7 @@ fn bases(settings: &BTreeMap<String, String>, current_dir: &Path) -> BTreeMap<&'
 
 impl LocalDirs {
     /// The run's value of a key replaces the installation's.
-    pub fn of(
+    pub(crate) fn of(
         process: &Process<'_>,
         installation: &BTreeMap<String, String>,
         run: &BTreeMap<String, String>,

@@ -54,7 +54,7 @@ pub(super) struct LocalState {
 
 impl LocalState {
     /// Continues with the state that the last attempt on this node has left, unless that is suspect.
-    pub fn open(work_dir: &Path, id: &JobId, job: &Job) -> io::Result<Self> {
+    pub(crate) fn open(work_dir: &Path, id: &JobId, job: &Job) -> io::Result<Self> {
         let (root, boot) =
             (work_dir.join(ROOT), fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default());
         let path = root.join(id.as_str());
@@ -75,17 +75,17 @@ impl LocalState {
         Ok(Self { path, note: Note { name, boot, dirs: BTreeSet::new() } })
     }
 
-    pub fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         &self.note.name
     }
 
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
     /// Records the directories of the next attempt before they are created. Creates and returns the one that is in the
     /// work directory, if there is one.
-    pub fn use_dirs(&self, dirs: &BTreeSet<PathBuf>) -> io::Result<Option<PathBuf>> {
+    pub(crate) fn use_dirs(&self, dirs: &BTreeSet<PathBuf>) -> io::Result<Option<PathBuf>> {
         let note = Note { dirs: &self.note.dirs | dirs, ..self.note.clone() };
         if note != self.note {
             write_durably(&self.path, NOTE, &serde_json::to_string(&note)?)?;

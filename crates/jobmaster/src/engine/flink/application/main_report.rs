@@ -75,7 +75,7 @@ pub(super) fn settings(class: Option<&str>, dir: &AttemptDir) -> [Setting; 2] {
 
 impl MainReport {
     /// The secrets in its stack trace are not masked.
-    pub fn read(dir: &AttemptDir) -> Option<Self> {
+    pub(crate) fn read(dir: &AttemptDir) -> Option<Self> {
         match REPORT.try_read(dir) {
             Ok(text) => Self::parse(&text?),
             Err(error) => Some(Self::Unreadable(format!("failed to read how main() has ended: {error}"))),
@@ -83,7 +83,7 @@ impl MainReport {
     }
 
     /// True if main() has cancelled its job, so that the end of main() decides the run.
-    pub fn has_canceled_job(&self) -> bool {
+    pub(crate) fn has_canceled_job(&self) -> bool {
         matches!(
             self,
             Self::RunningAfterCancel | Self::ReturnedAfterCancel | Self::Exited(KnownJob::CanceledByMain)
@@ -114,7 +114,7 @@ impl MainReport {
 
 impl KnownJob {
     /// Returns the stack trace that explains an exit, if main() has got one from Flink.
-    pub fn trace(&self) -> Option<&str> {
+    pub(crate) fn trace(&self) -> Option<&str> {
         match self {
             Self::Failed(trace) | Self::Unknown(trace) => Some(trace),
             Self::NotSubmitted | Self::Running | Self::Finished | Self::Canceled | Self::CanceledByMain => {
@@ -125,7 +125,7 @@ impl KnownJob {
 
     /// Returns the outcome of a run whose main() has exited with `code`. `cause` is the summary of [`Self::trace`], or else
     /// the end of the program's error output. The last line that is not indented is the summary of a failure.
-    pub fn outcome(&self, code: i32, cause: &str) -> (JobState, Exit) {
+    pub(crate) fn outcome(&self, code: i32, cause: &str) -> (JobState, Exit) {
         let details: String = cause.lines().map(|line| format!("\n  {line}")).collect();
         let exited = format!("main() has exited with System.exit({code})");
         let (class, text) = match self {

@@ -89,12 +89,12 @@ impl OwnHome {
     }
 
     /// Returns the JARs that the run adds to Flink's class path.
-    pub fn libraries(&self) -> impl Iterator<Item = &PathBuf> {
+    pub(crate) fn libraries(&self) -> impl Iterator<Item = &PathBuf> {
         self.lib.values()
     }
 
     /// Adds the run's files to the attempt's copy of the configuration.
-    pub fn copy_conf(&self, private: &Path) -> io::Result<()> {
+    pub(crate) fn copy_conf(&self, private: &Path) -> io::Result<()> {
         // A daemon's or a YARN container's logging configuration. The loop replaces it if the run has both.
         if let Some(file) = self.conf.get(Path::new("log4j.properties")) {
             fs::write(private.join(log4j::FILE), fs::read(file)?)?;
@@ -109,7 +109,7 @@ impl OwnHome {
 
     /// Creates below `launch` the directories that differ from those in `home`, and returns the variables that name them.
     /// `environment` is the run's.
-    pub fn link(
+    pub(crate) fn link(
         mut self,
         home: &Path,
         launch: &Path,

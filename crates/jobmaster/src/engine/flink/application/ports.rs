@@ -34,7 +34,7 @@ pub(crate) struct PortRange {
 }
 
 impl PortRange {
-    pub fn new(ports: RangeInclusive<u16>) -> Self {
+    pub(crate) fn new(ports: RangeInclusive<u16>) -> Self {
         // Random, so that a restarted node rarely repeats the block of a process that is still starting.
         let turn = AtomicU32::new(rand::random::<u16>().into());
         Self { first: *ports.start(), blocks: ports.len() as u16 / BLOCK, turn }

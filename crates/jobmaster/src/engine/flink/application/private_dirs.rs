@@ -22,7 +22,7 @@ pub(crate) struct PrivateDirs {
 }
 
 impl PrivateDirs {
-    pub fn of(options: &NodeOptions, node: &ApplicationHost) -> Self {
+    pub(crate) fn of(options: &NodeOptions, node: &ApplicationHost) -> Self {
         let mut private = vec![node.work_dir.join("jobs")];
         if options.sandbox.level.as_ref().is_some_and(|level| level.has_own_root) {
             private.extend(OF_SANDBOX.map(PathBuf::from));
@@ -33,7 +33,7 @@ impl PrivateDirs {
     }
 
     /// True if Flink would write to a private directory at this path or URL.
-    pub fn contains(&self, location: &str) -> bool {
+    pub(crate) fn contains(&self, location: &str) -> bool {
         let location = location.trim();
         let path = match location.split_once(':') {
             Some(("file", path)) => path,
@@ -49,7 +49,7 @@ impl PrivateDirs {
     }
 
     /// Fails if savepoints in this directory would be lost.
-    pub fn check_savepoint_dir(&self, directory: &str) -> Result<(), String> {
+    pub(crate) fn check_savepoint_dir(&self, directory: &str) -> Result<(), String> {
         if !self.contains(directory) {
             return Ok(());
         }
@@ -61,7 +61,7 @@ impl PrivateDirs {
 
     /// Returns the default directory for savepoints, if the job's configuration names a private one. An earlier release has
     /// accepted such a job, and it needs a savepoint to reach a corrected generation.
-    pub fn other_savepoint_dir(&self, id: &JobId, job: &Job) -> Option<String> {
+    pub(crate) fn other_savepoint_dir(&self, id: &JobId, job: &Job) -> Option<String> {
         let is_private = self.contains(stated_savepoint_dir(job)?);
         is_private.then(|| format!("{}/{}/savepoints", self.state_dir, Member::of(id, job).directory))
     }

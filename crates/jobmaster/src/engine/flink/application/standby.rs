@@ -39,7 +39,7 @@ pub(crate) struct Inputs {
 }
 
 impl Inputs {
-    pub fn of(
+    pub(crate) fn of(
         node: Option<&ApplicationHost>,
         (id, job): (&JobId, &Job),
         attempt: u32,

@@ -24,7 +24,7 @@ impl Advice {
         Self(advice)
     }
 
-    pub fn of(outcome: &Outcome, scaling: &JobScaling) -> Option<Self> {
+    pub(crate) fn of(outcome: &Outcome, scaling: &JobScaling) -> Option<Self> {
         match (&scaling.policy, &outcome.proposal) {
             (None, _) => None,
             (Some(_), Some(proposal)) if !scaling.applies() => Some(Self::new(proposal.reason(), false)),
@@ -32,11 +32,11 @@ impl Advice {
         }
     }
 
-    pub fn blocked(proposal: &Proposal, obstacle: &str) -> Self {
+    pub(crate) fn blocked(proposal: &Proposal, obstacle: &str) -> Self {
         Self::new(format!("{} is not possible, because {obstacle}", proposal.reason()), true)
     }
 
-    pub fn degraded(used: u32, needed: u32, supply: &Supply) -> Self {
+    pub(crate) fn degraded(used: u32, needed: u32, supply: &Supply) -> Self {
         Self::new(format!("the job runs in {used} of its {needed} slots: {}", supply.limit), true)
     }
 }
@@ -50,7 +50,7 @@ pub(super) struct Advisor {
 
 impl Advisor {
     /// Returns what is to replace `recorded`, if a write is due.
-    pub fn update(
+    pub(crate) fn update(
         &mut self,
         recorded: Option<&ScalingAdvice>,
         current: Option<Advice>,

@@ -23,11 +23,15 @@ pub(super) struct CheckpointReader {
 }
 
 impl CheckpointReader {
-    pub fn new(job: Job) -> Self {
+    pub(crate) fn new(job: Job) -> Self {
         Self { job, settings: None, progress: None, has_new_failures: false }
     }
 
-    pub async fn read(&mut self, flink: &Flink, id: &JobId) -> Result<CheckpointReading, ClusterError> {
+    pub(crate) async fn read(
+        &mut self,
+        flink: &Flink,
+        id: &JobId,
+    ) -> Result<CheckpointReading, ClusterError> {
         let settings = match &self.settings {
             Some(settings) => settings.clone(),
             None => {

@@ -23,7 +23,7 @@ pub(super) struct FailureCounter {
 
 impl FailureCounter {
     /// Counts the failures behind new restarts. Those of a rescale or a drain do not count.
-    pub async fn count(
+    pub(crate) async fn count(
         &mut self,
         owner: &Owner,
         cluster: &Cluster,

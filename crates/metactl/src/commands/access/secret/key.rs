@@ -22,7 +22,7 @@ A backup can be decrypted only with the keys of its time, so a removed key moves
 /// Change the keys that encrypt secrets.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
-pub enum Key {
+pub(crate) enum Key {
     /// Add a random key, which encrypts new values. Creates the key file if it is missing.
     Add(KeyFile),
     /// Remove a key. A secret that `secret list` still shows with its id can no longer be decrypted.
@@ -36,7 +36,7 @@ pub enum Key {
 
 /// Selects the key file.
 #[derive(Debug, Args)]
-pub struct KeyFile {
+pub(crate) struct KeyFile {
     /// A dispatcher's secrets.key-file [default: the keys of the cluster directory]
     #[arg(value_parser = expand_path)]
     file: Option<PathBuf>,
@@ -45,7 +45,7 @@ pub struct KeyFile {
 }
 
 impl Key {
-    pub fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) fn run(self, globals: &Globals) -> CommandResult {
         match self {
             Self::Add(file) => file.change(globals, |keys| {
                 Ok(format!("Added key {}.", keys.add().map_err(|error| Failure::failed(error.to_string()))?))

@@ -23,7 +23,7 @@ No command shows a value.";
 /// Manage the secrets that runs refer to by name.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
-pub enum Secret {
+pub(crate) enum Secret {
     /// Create a secret or replace its value, which is read from stdin. Running attempts keep their values.
     Put {
         /// Name by which runs refer to the secret.
@@ -50,11 +50,11 @@ pub enum Secret {
 
 impl Secret {
     /// False for the commands that change a local key file.
-    pub fn needs_cluster(&self) -> bool {
+    pub(crate) fn needs_cluster(&self) -> bool {
         !matches!(self, Self::Key(_))
     }
 
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let client = globals.client();
         let with_check = |failure: Failure| failure.with_check_command("secret list");
         match self {

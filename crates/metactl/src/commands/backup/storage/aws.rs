@@ -37,7 +37,7 @@ const CHECKSUMS: &str = "request_checksum_calculation";
 /// Settings by their names in lower case, without the prefix `aws_`.
 type Settings = BTreeMap<String, String>;
 
-pub fn client(bucket: &str) -> Result<AmazonS3, Failure> {
+pub(crate) fn client(bucket: &str) -> Result<AmazonS3, Failure> {
     let settings = with_profile(s3_client::variables(), std::env::var_os("HOME").map(PathBuf::from))?;
     validate(&settings)?;
     let endpoint =

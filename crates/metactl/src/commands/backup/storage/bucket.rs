@@ -32,7 +32,7 @@ const MAX_PARTS: u64 = 9_000;
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A client of one bucket.
-pub struct Bucket {
+pub(crate) struct Bucket {
     name: String,
     client: AmazonS3,
     interrupt: CancellationToken,
@@ -40,7 +40,7 @@ pub struct Bucket {
 
 /// The metadata of an object.
 #[derive(Clone, Copy)]
-pub struct Object {
+pub(crate) struct Object {
     pub size: u64,
     /// By the server's clock.
     pub modified: SystemTime,
@@ -75,7 +75,7 @@ impl Bucket {
     }
 
     /// Returns an object's metadata, or `None` if it does not exist.
-    pub fn head(&self, key: &Key) -> Result<Option<Object>, Failure> {
+    pub(crate) fn head(&self, key: &Key) -> Result<Option<Object>, Failure> {
         self.call(key, async {
             match self.client.head(key).await {
                 Err(Error::NotFound { .. }) => Ok(None),
@@ -85,7 +85,7 @@ impl Bucket {
     }
 
     /// Fails unless the content of an object can be read. A listing also shows one that is archived or has lost its key.
-    pub fn probe(&self, prefix: &Key, name: &str) -> Result<(), Failure> {
+    pub(crate) fn probe(&self, prefix: &Key, name: &str) -> Result<(), Failure> {
         let key = below(prefix, name);
         self.call(&key, self.client.get_range(&key, 0..1)).map(drop)
     }
@@ -97,7 +97,7 @@ impl Bucket {
     }
 
     /// Returns all objects below `prefix`, by their names relative to it.
-    pub fn list(&self, prefix: &Key) -> Result<BTreeMap<String, Object>, Failure> {
+    pub(crate) fn list(&self, prefix: &Key) -> Result<BTreeMap<String, Object>, Failure> {
         let relative = |meta: ObjectMeta| {
             let name = meta.location.as_ref().strip_prefix(prefix.as_ref()).unwrap_or_default();
             (name.trim_start_matches('/').to_owned(), Object::from(&meta))
@@ -106,19 +106,19 @@ impl Bucket {
     }
 
     /// Deletes objects below `prefix`, in no particular order.
-    pub fn delete(&self, prefix: &Key, names: &[impl AsRef<str>]) -> Result<(), Failure> {
+    pub(crate) fn delete(&self, prefix: &Key, names: &[impl AsRef<str>]) -> Result<(), Failure> {
         let keys: Vec<_> = names.iter().map(|name| Ok(below(prefix, name.as_ref()))).collect();
         let deleted = self.client.delete_stream(stream::iter(keys).boxed());
         self.call(prefix, deleted.try_for_each(async |_| Ok(())))
     }
 
     /// Writes an empty object, or renews its modification time. Returns false if that failed.
-    pub async fn touch(&self, key: &Key) -> bool {
+    pub(crate) async fn touch(&self, key: &Key) -> bool {
         self.client.put(key, Bytes::new().into()).await.is_ok()
     }
 
     /// Tries to delete an object, even after an interruption.
-    pub fn clean_up(&self, key: &Key) {
+    pub(crate) fn clean_up(&self, key: &Key) {
         let _ = block_on(async { tokio::time::timeout(CLEANUP_TIMEOUT, self.client.delete(key)).await });
     }
 
@@ -192,7 +192,7 @@ pub(super) struct Upload {
 
 impl Upload {
     /// Accepts some of the bytes, and returns how many. All parts but the last have one size, as some servers require.
-    pub fn write(&mut self, bytes: &[u8]) -> Result<usize, Failure> {
+    pub(crate) fn write(&mut self, bytes: &[u8]) -> Result<usize, Failure> {
         if self.part.len() == self.part_bytes && !bytes.is_empty() {
             self.send_part()?;
             self.part.reserve_exact(self.part_bytes);
@@ -211,7 +211,7 @@ impl Upload {
         bucket.call(key, parts.put_part(std::mem::take(part).into()))
     }
 
-    pub fn finish(&mut self) -> Result<(), Failure> {
+    pub(crate) fn finish(&mut self) -> Result<(), Failure> {
         if self.parts.is_some() {
             self.send_part()?;
         }

@@ -10,7 +10,7 @@ use super::{at, failure};
 use crate::exit::Failure;
 
 /// Opens a regular file. A symbolic link could lead out of the backup, and a FIFO would block forever.
-pub fn open(path: &Path) -> Result<File, Failure> {
+pub(crate) fn open(path: &Path) -> Result<File, Failure> {
     if !path.symlink_metadata().map_err(at(path))?.is_file() {
         return Err(failure(path, "not a regular file"));
     }
@@ -18,22 +18,22 @@ pub fn open(path: &Path) -> Result<File, Failure> {
 }
 
 /// Creates a new file that only its owner can read.
-pub fn create_file(path: &Path) -> Result<File, Failure> {
+pub(crate) fn create_file(path: &Path) -> Result<File, Failure> {
     File::options().write(true).create_new(true).mode(0o600).open(path).map_err(at(path))
 }
 
 /// Creates a directory and its missing parents, which only their owner can enter.
-pub fn create_dirs(path: &Path) -> Result<(), Failure> {
+pub(crate) fn create_dirs(path: &Path) -> Result<(), Failure> {
     DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(at(path))
 }
 
 /// Syncs a file or a directory.
-pub fn sync(path: &Path) -> Result<(), Failure> {
+pub(crate) fn sync(path: &Path) -> Result<(), Failure> {
     File::open(path).and_then(|file| file.sync_all()).map_err(at(path))
 }
 
 /// Takes an exclusive `flock` on a file, creating it if necessary. Returns `None` if another process holds it.
-pub fn lock_file(path: &Path) -> Result<Option<File>, Failure> {
+pub(crate) fn lock_file(path: &Path) -> Result<Option<File>, Failure> {
     let file = File::options().write(true).create(true).truncate(false).mode(0o600).open(path);
     let file = file.map_err(at(path))?;
     match file.try_lock() {

@@ -5,7 +5,7 @@
 
 mod aws;
 mod bucket;
-pub mod local;
+pub(crate) mod local;
 
 use std::{
     fmt::{self, Display},
@@ -18,12 +18,12 @@ use std::{
 use object_store::path::Path as Key;
 use tokio_util::sync::CancellationToken;
 
-pub use self::bucket::{Bucket, Object};
+pub(crate) use self::bucket::{Bucket, Object};
 use crate::{exit::Failure, show};
 
 /// A file or directory, or an object or prefix.
 #[derive(Clone)]
-pub struct Location {
+pub(crate) struct Location {
     /// The local path, or the URL.
     path: PathBuf,
     object: Option<(Arc<Bucket>, Key)>,
@@ -33,7 +33,7 @@ pub struct Location {
 
 impl Location {
     /// Parses a path or an `s3://BUCKET/PREFIX` URL.
-    pub fn parse(path: &Path, interrupt: CancellationToken) -> Result<Self, Failure> {
+    pub(crate) fn parse(path: &Path, interrupt: CancellationToken) -> Result<Self, Failure> {
         let text = path.to_string_lossy();
         let is_scheme = |word: &str| !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric());
         let Some((scheme, rest)) = text.split_once("://").filter(|(scheme, _)| is_scheme(scheme)) else {
@@ -57,13 +57,13 @@ impl Location {
     }
 
     /// Returns the location of `name` below this one. It may have slashes, but no empty or dot segment.
-    pub fn join(&self, name: &str) -> Self {
+    pub(crate) fn join(&self, name: &str) -> Self {
         let object = self.object.as_ref().map(|(bucket, key)| (bucket.clone(), bucket::below(key, name)));
         Self { path: self.path.join(name), object, interrupt: self.interrupt.clone() }
     }
 
     /// Returns the directory or prefix that contains this one.
-    pub fn parent(&self) -> Self {
+    pub(crate) fn parent(&self) -> Self {
         let Some((bucket, key)) = &self.object else {
             return Self { path: self.path.join(".."), ..self.clone() };
         };
@@ -71,12 +71,12 @@ impl Location {
     }
 
     /// Returns the bucket and the key, or `None` for a local path.
-    pub fn in_bucket(&self) -> Option<(&Arc<Bucket>, &Key)> {
+    pub(crate) fn in_bucket(&self) -> Option<(&Arc<Bucket>, &Key)> {
         self.object.as_ref().map(|(bucket, key)| (bucket, key))
     }
 
     /// True if a file or an object has this name.
-    pub fn exists(&self) -> Result<bool, Failure> {
+    pub(crate) fn exists(&self) -> Result<bool, Failure> {
         match self.in_bucket() {
             Some((bucket, key)) => Ok(bucket.head(key)?.is_some()),
             None => Ok(self.path.symlink_metadata().is_ok()),
@@ -84,7 +84,7 @@ impl Location {
     }
 
     /// Returns the names of the subdirectories, sorted. Symbolic links are skipped.
-    pub fn directories(&self) -> Result<Vec<String>, Failure> {
+    pub(crate) fn directories(&self) -> Result<Vec<String>, Failure> {
         let mut names = match self.in_bucket() {
             Some((bucket, key)) => bucket.prefixes(key)?,
             None => local::directories(&self.path)?,
@@ -94,7 +94,7 @@ impl Location {
     }
 
     /// Opens the file, and returns it with its size.
-    pub fn open(&self) -> Result<(Box<dyn Read>, u64), Failure> {
+    pub(crate) fn open(&self) -> Result<(Box<dyn Read>, u64), Failure> {
         if let Some((bucket, key)) = self.in_bucket() {
             let size = bucket.head(key)?.ok_or_else(|| failure(self, "no such object"))?.size;
             return Ok((Box::new(bucket.download(key, size)), size));
@@ -105,7 +105,7 @@ impl Location {
     }
 
     /// Starts a new file of about `size` bytes.
-    pub fn create(&self, size: u64) -> Result<NewFile, Failure> {
+    pub(crate) fn create(&self, size: u64) -> Result<NewFile, Failure> {
         let target = match self.in_bucket() {
             Some((bucket, key)) => Target::Object(bucket.upload(key, size)),
             None => Target::File(local::create_file(&self.path)?),
@@ -114,19 +114,19 @@ impl Location {
     }
 
     /// Durably writes a small new file.
-    pub fn write(&self, bytes: &[u8]) -> Result<(), Failure> {
+    pub(crate) fn write(&self, bytes: &[u8]) -> Result<(), Failure> {
         let mut file = self.create(bytes.len() as u64)?;
         file.write_all(bytes).map_err(of_io(self))?;
         file.finish()
     }
 
     /// Reads a whole file of at most `limit` bytes.
-    pub fn read(&self, limit: usize) -> Result<Vec<u8>, Failure> {
+    pub(crate) fn read(&self, limit: usize) -> Result<Vec<u8>, Failure> {
         read_limited(self, self.open()?.0, limit)
     }
 
     /// Blocks until a future is ready, or the command is interrupted.
-    pub fn wait<T>(&self, future: impl Future<Output = T>) -> Result<T, Failure> {
+    pub(crate) fn wait<T>(&self, future: impl Future<Output = T>) -> Result<T, Failure> {
         block_on(self.interrupt.run_until_cancelled(future)).ok_or_else(|| failure(self, "interrupted"))
     }
 }
@@ -144,7 +144,7 @@ impl Display for Location {
 }
 
 /// A file that is being written. Dropping it before [`Self::finish`] deletes it.
-pub struct NewFile {
+pub(crate) struct NewFile {
     location: Location,
     target: Target,
     is_finished: bool,
@@ -157,7 +157,7 @@ enum Target {
 
 impl NewFile {
     /// Makes the file durable.
-    pub fn finish(mut self) -> Result<(), Failure> {
+    pub(crate) fn finish(mut self) -> Result<(), Failure> {
         match &mut self.target {
             Target::File(file) => file.sync_all().map_err(at(&self.location))?,
             Target::Object(upload) => upload.finish()?,
@@ -197,7 +197,7 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
 }
 
 /// Reads the rest of the file at `location`, which must have at most `limit` bytes.
-pub fn read_limited(location: &Location, file: impl Read, limit: usize) -> Result<Vec<u8>, Failure> {
+pub(crate) fn read_limited(location: &Location, file: impl Read, limit: usize) -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
     file.take(limit as u64 + 1).read_to_end(&mut bytes).map_err(of_io(location))?;
     if bytes.len() > limit {
@@ -207,16 +207,16 @@ pub fn read_limited(location: &Location, file: impl Read, limit: usize) -> Resul
 }
 
 /// Reports a problem with a file. The cause may quote a backup's content, so it is escaped.
-pub fn failure(path: &(impl AsRef<Path> + ?Sized), cause: impl Display) -> Failure {
+pub(crate) fn failure(path: &(impl AsRef<Path> + ?Sized), cause: impl Display) -> Failure {
     Failure::of_file(path.as_ref(), show::one_line(&cause.to_string()))
 }
 
 /// Returns a function for `map_err` that names the file.
-pub fn at<E: Display>(path: &(impl AsRef<Path> + ?Sized)) -> impl Fn(E) -> Failure {
+pub(crate) fn at<E: Display>(path: &(impl AsRef<Path> + ?Sized)) -> impl Fn(E) -> Failure {
     move |error| failure(path, error)
 }
 
 /// Like [`at`], but keeps a [`Failure`] that a reader or a writer has wrapped.
-pub fn of_io(path: &(impl AsRef<Path> + ?Sized)) -> impl Fn(io::Error) -> Failure {
+pub(crate) fn of_io(path: &(impl AsRef<Path> + ?Sized)) -> impl Fn(io::Error) -> Failure {
     move |error| error.downcast().unwrap_or_else(at(path))
 }

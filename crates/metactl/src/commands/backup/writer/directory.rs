@@ -31,7 +31,7 @@ const CHECKSUM: &str = ".b3";
 const CHECKSUM_BYTES: usize = 64;
 
 /// The exclusive right to write to a directory of backups. Dropping it deletes all unpublished files.
-pub struct Directory {
+pub(crate) struct Directory {
     location: Location,
     partial: Location,
     /// The backups and the abandoned drafts whose files may be reused. The last is tried first.
@@ -42,7 +42,7 @@ pub struct Directory {
 
 impl Directory {
     /// Locks the directory, creating it if necessary, and deletes what an interrupted writer left.
-    pub fn lock(location: &Location) -> Result<Self, Failure> {
+    pub(crate) fn lock(location: &Location) -> Result<Self, Failure> {
         create_dirs(location.as_ref())?;
         reject_backup(location)?;
         let busy = format!("another backup is being written to {location}: try again later");

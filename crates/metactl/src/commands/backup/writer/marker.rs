@@ -32,7 +32,7 @@ const STALE_AFTER: Duration = Duration::from_secs(180);
 
 /// The work that a marker announces.
 #[derive(Clone, Copy)]
-pub enum Work {
+pub(crate) enum Work {
     Write,
     Sweep,
 }
@@ -47,7 +47,7 @@ impl Work {
 }
 
 /// An object that exists until this value is dropped.
-pub struct Marker {
+pub(crate) struct Marker {
     bucket: Arc<Bucket>,
     directory: Key,
     name: String,
@@ -59,7 +59,7 @@ pub struct Marker {
 
 impl Marker {
     /// Creates a marker under `location`, which is the prefix `prefix` of `bucket`.
-    pub fn create(
+    pub(crate) fn create(
         location: &Location,
         bucket: &Arc<Bucket>,
         prefix: &Key,
@@ -94,12 +94,12 @@ impl Marker {
     }
 
     /// True if another process has a marker of this kind.
-    pub fn sees(&self, work: Work) -> Result<bool, Failure> {
+    pub(crate) fn sees(&self, work: Work) -> Result<bool, Failure> {
         Ok(!self.list(work)?.1.is_empty())
     }
 
     /// Deletes the markers of this kind whose processes are dead. If there is a stale one, that takes [`HELD_FOR`].
-    pub fn delete_dead(&self, work: Work) -> Result<(), Failure> {
+    pub(crate) fn delete_dead(&self, work: Work) -> Result<(), Failure> {
         let (own, mut stale) = self.list(work)?;
         stale.retain(|_, marker| is_stale(marker, &own));
         if stale.is_empty() {
@@ -114,7 +114,7 @@ impl Marker {
     }
 
     /// True if no other process can have taken this marker for stale.
-    pub fn is_held(&self) -> bool {
+    pub(crate) fn is_held(&self) -> bool {
         is_recent(&self.renewed_ms)
     }
 }

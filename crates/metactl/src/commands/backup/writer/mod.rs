@@ -12,7 +12,7 @@ use std::collections::HashMap;
 
 use icp_store::{Digest, FileEntry, Manifest};
 
-pub use self::output::Output;
+pub(crate) use self::output::Output;
 use super::{
     catalog::{self, Entry, name_of},
     encryption::Recipients,
@@ -70,7 +70,7 @@ trait Repository {
 }
 
 /// The right to add backups to a directory or under a prefix.
-pub struct Writer {
+pub(crate) struct Writer {
     location: Location,
     repository: Box<dyn Repository>,
     recipients: Option<Recipients>,
@@ -78,7 +78,7 @@ pub struct Writer {
 
 impl Writer {
     /// Opens the location for writing, and creates a local directory if necessary.
-    pub fn open(location: &Location, recipients: Option<Recipients>) -> Result<Self, Failure> {
+    pub(crate) fn open(location: &Location, recipients: Option<Recipients>) -> Result<Self, Failure> {
         let repository: Box<dyn Repository> = match location.in_bucket() {
             Some((bucket, key)) => Box::new(prefix::Prefix::open(location, bucket, key)?),
             None => Box::new(directory::Directory::lock(location)?),
@@ -87,7 +87,7 @@ impl Writer {
     }
 
     /// Starts a backup. It reuses the files of earlier drafts.
-    pub fn draft(&mut self, created_ms: u64) -> Result<Draft<'_>, Failure> {
+    pub(crate) fn draft(&mut self, created_ms: u64) -> Result<Draft<'_>, Failure> {
         let name = name_of(created_ms);
         let target = self.location.join(&name);
         if target.join(INDEX).exists()? {
@@ -98,12 +98,12 @@ impl Writer {
     }
 
     /// Returns the backups that the location has.
-    pub fn entries(&self) -> Result<Vec<Entry>, Failure> {
+    pub(crate) fn entries(&self) -> Result<Vec<Entry>, Failure> {
         catalog::entries(&self.location)
     }
 
     /// Deletes the backups before `newest` that no tier keeps, and returns their locations.
-    pub fn expire(&mut self, newest: &Index, retention: Retention) -> Result<Vec<Location>, Failure> {
+    pub(crate) fn expire(&mut self, newest: &Index, retention: Retention) -> Result<Vec<Location>, Failure> {
         let (mut older, mut dates_ms) = (Vec::new(), vec![newest.created_ms]);
         for entry in self.entries()?.into_iter().rev() {
             let Ok(index) = &entry.index else { continue };
@@ -128,7 +128,7 @@ impl Writer {
     }
 
     /// Deletes the files that no backup needs, and ends the writer.
-    pub fn sweep(mut self) -> Result<(), Failure> {
+    pub(crate) fn sweep(mut self) -> Result<(), Failure> {
         self.repository.sweep()
     }
 }
@@ -142,7 +142,7 @@ fn reject_backup(location: &Location) -> Result<(), Failure> {
 }
 
 /// A backup that is being written.
-pub struct Draft<'a> {
+pub(crate) struct Draft<'a> {
     writer: &'a mut Writer,
     staged: Staged,
     target: Location,
@@ -152,7 +152,7 @@ pub struct Draft<'a> {
 
 impl Draft<'_> {
     /// Starts the snapshot file.
-    pub fn snapshot(&self, size: u64) -> Output {
+    pub(crate) fn snapshot(&self, size: u64) -> Output {
         self.top_level(SNAPSHOT, size)
     }
 
@@ -181,14 +181,14 @@ impl Draft<'_> {
         self.writer.repository.add(&self.staged, &blob, output.finish()?)
     }
 
-    pub async fn add_manifest(&mut self, manifest: &Manifest) -> Result<(), Failure> {
+    pub(crate) async fn add_manifest(&mut self, manifest: &Manifest) -> Result<(), Failure> {
         let bytes = manifest.to_json();
         let blob = self.blob(MANIFESTS, &manifest.digest(), bytes.len() as u64, Digest::of(&bytes));
         self.add(blob, async |output| output.append(&bytes)).await
     }
 
     /// Adds a package file. `fill` must fail unless it has written exactly that file.
-    pub async fn add_file(
+    pub(crate) async fn add_file(
         &mut self,
         file: &FileEntry,
         fill: impl AsyncFnOnce(&mut Output) -> Result<(), Failure>,
@@ -203,7 +203,7 @@ impl Draft<'_> {
     }
 
     /// Completes the index and the backup, and returns both.
-    pub fn publish(self, mut index: Index) -> Result<(Location, Index), Failure> {
+    pub(crate) fn publish(self, mut index: Index) -> Result<(Location, Index), Failure> {
         index.package_bytes = self.sizes.values().sum();
         let mut hidden = None;
         if let Some(Recipients { name_key, .. }) = self.writer.recipients {

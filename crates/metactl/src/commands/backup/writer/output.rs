@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// A file that exists only after [`Self::finish`]. No unencrypted byte reaches the storage of an encrypted backup.
-pub struct Output {
+pub(crate) struct Output {
     pub location: Location,
     size: u64,
     recipients: Option<Recipients>,
@@ -60,7 +60,7 @@ impl Output {
     }
 
     /// Makes the file durable, and returns the hash of its stored bytes.
-    pub fn finish(mut self) -> Result<Digest, Failure> {
+    pub(crate) fn finish(mut self) -> Result<Digest, Failure> {
         let Hashed(file, hasher) = *match self.take_stream()? {
             Stream::Plain(file) => file,
             Stream::Encrypted(stream) => stream.finish().map_err(of_io(&self.location))?,

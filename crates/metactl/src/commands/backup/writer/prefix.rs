@@ -40,7 +40,7 @@ const DELETE_BATCH: usize = 1000;
 /// The number of shared files, besides the oldest, that each save tries to read.
 const RANDOM_PROBES: usize = 16;
 
-pub struct Prefix {
+pub(crate) struct Prefix {
     location: Location,
     bucket: Arc<Bucket>,
     key: Key,
@@ -57,7 +57,7 @@ pub struct Prefix {
 }
 
 impl Prefix {
-    pub fn open(location: &Location, bucket: &Arc<Bucket>, key: &Key) -> Result<Self, Failure> {
+    pub(crate) fn open(location: &Location, bucket: &Arc<Bucket>, key: &Key) -> Result<Self, Failure> {
         let marker = Marker::create(location, bucket, key, Work::Write)?;
         reject_backup(location)?;
         marker.delete_dead(Work::Sweep)?;

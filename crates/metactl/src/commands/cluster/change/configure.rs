@@ -29,7 +29,7 @@ const OWN_KEYS: [&str; 12] = [
 type Keys = Vec<(String, String)>;
 
 impl Hosts<'_> {
-    pub fn configure(&self, process: &Process) -> Result<(), Failure> {
+    pub(crate) fn configure(&self, process: &Process) -> Result<(), Failure> {
         let (site, name) = (self.site, &process.name);
         let known: Vec<_> = self
             .intent
@@ -116,12 +116,12 @@ fn merge(mut keys: Keys, process: &Process, model_keys: &Keys, model: &Process, 
     keys
 }
 
-pub fn with_endpoints(config: &str, endpoints: &[String]) -> Option<String> {
+pub(crate) fn with_endpoints(config: &str, endpoints: &[String]) -> Option<String> {
     with_list(config, "store.endpoints", endpoints)
 }
 
 /// Replaces the line that sets a list of addresses. Returns `None` unless there is one that holds the whole value.
-pub fn with_list(config: &str, name: &str, items: &[String]) -> Option<String> {
+pub(crate) fn with_list(config: &str, name: &str, items: &[String]) -> Option<String> {
     let (section, short) = name.split_once('.')?;
     let header = format!("[{section}]");
     let (mut lines, mut table): (Vec<_>, &str) = (config.lines().map(str::to_owned).collect(), "");

@@ -18,7 +18,7 @@ const THIS_MACHINE: &str = "localhost";
 const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The hosts of one command.
-pub struct Hosts<'a> {
+pub(crate) struct Hosts<'a> {
     pub site: &'a Site,
     pub intent: &'a Intent,
     pub survey: &'a Survey,
@@ -26,14 +26,14 @@ pub struct Hosts<'a> {
 }
 
 impl Hosts<'_> {
-    pub fn stage(&self, host: &str, release: &Release) -> Result<(), Failure> {
+    pub(crate) fn stage(&self, host: &str, release: &Release) -> Result<(), Failure> {
         let processes: Vec<_> =
             self.intent.keep.iter().filter(|process| same_host(&process.host) == host).collect();
         self.site.stage(host, release, &processes)
     }
 
     /// Upgrades the archive from which the operator runs these commands, if it is not a host's.
-    pub fn upgrade_this_machine(&self, release: &Release) {
+    pub(crate) fn upgrade_this_machine(&self, release: &Release) {
         if release.is_package {
             let own = format!(" {},", env!("METASTORE_VERSION"));
             if self.survey.hosts.values().flatten().any(|host| !host.binary.contains(&own)) {
@@ -56,7 +56,7 @@ impl Hosts<'_> {
     }
 
     /// The existing processes on reachable hosts, those of `kind` first.
-    pub fn models(&self, kind: Kind) -> impl Iterator<Item = &Process> {
+    pub(crate) fn models(&self, kind: Kind) -> impl Iterator<Item = &Process> {
         let existing = self.intent.keep.iter().chain(&self.intent.remove);
         let mut found: Vec<_> = existing.filter(|process| self.survey.record(process).is_some()).collect();
         found.sort_by_key(|process| process.kind != kind);
@@ -64,7 +64,7 @@ impl Hosts<'_> {
     }
 
     /// Copies from a host of the cluster, so that the new one gets the same release and settings.
-    pub fn provision(&self, host: &str) -> Result<(), Failure> {
+    pub(crate) fn provision(&self, host: &str) -> Result<(), Failure> {
         let kind =
             self.intent.add.iter().find(|it| same_host(&it.host) == host).map_or(Kind::Replica, |it| it.kind);
         let unknown = Host::default();
@@ -74,7 +74,7 @@ impl Hosts<'_> {
         self.site.provision(host, source, found)
     }
 
-    pub fn register(&self, validity: Validity) -> Result<(), Failure> {
+    pub(crate) fn register(&self, validity: Validity) -> Result<(), Failure> {
         let Intent { add, remove, .. } = self.intent;
         if let Some(directory) = &self.site.directory {
             return members::add(directory, add, validity);
@@ -85,7 +85,7 @@ impl Hosts<'_> {
         lists::update(&self.site.home, add, &self.intent.wanted().chain(leaving).cloned().collect::<Vec<_>>())
     }
 
-    pub fn unregister(&self) -> Result<(), Failure> {
+    pub(crate) fn unregister(&self) -> Result<(), Failure> {
         if let Some(directory) = &self.site.directory {
             return members::remove(directory, &self.intent.remove);
         }
@@ -100,7 +100,7 @@ impl Hosts<'_> {
         )
     }
 
-    pub async fn distribute(&self, globals: &Globals) -> Result<(), Failure> {
+    pub(crate) async fn distribute(&self, globals: &Globals) -> Result<(), Failure> {
         let Site { home, systemd, directory } = self.site;
         let mut processes: Vec<_> = self.intent.wanted().collect();
         for Process { name, host, .. } in processes.extract_if(.., |it| self.survey.host(&it.host).is_none())
@@ -170,7 +170,7 @@ impl Hosts<'_> {
     }
 
     /// The printed config of a process's unit. Empty without systemd.
-    pub fn printed_config(&self, process: &Process) -> &str {
+    pub(crate) fn printed_config(&self, process: &Process) -> &str {
         let host = self.survey.record(process).and_then(|_| self.survey.host(&process.host));
         host.and_then(|host| host.configs.get(&process.kind)).map_or("", String::as_str)
     }
@@ -179,7 +179,7 @@ impl Hosts<'_> {
         config::value(self.printed_config(process), key)
     }
 
-    pub fn start(&self, process: &Process) -> Result<(), Failure> {
+    pub(crate) fn start(&self, process: &Process) -> Result<(), Failure> {
         if self.site.systemd.is_some() {
             let is_new = self.intent.add.contains(process);
             if is_new {
@@ -209,7 +209,7 @@ impl Hosts<'_> {
         .map(drop)
     }
 
-    pub fn restart(&self, process: &Process, keeps_jobs: bool) -> Result<(), Failure> {
+    pub(crate) fn restart(&self, process: &Process, keeps_jobs: bool) -> Result<(), Failure> {
         self.site.check_config(process, false)?;
         if self.site.systemd.is_none() {
             let home = &self.site.home;
@@ -243,7 +243,7 @@ impl Hosts<'_> {
         self.start(process)
     }
 
-    pub fn retire(&self, process: &Process) -> Result<(), Failure> {
+    pub(crate) fn retire(&self, process: &Process) -> Result<(), Failure> {
         let Process { name, host, kind, .. } = process;
         let directory = self.site.directory.as_deref();
         let key_ids = directory.map(members::key_ids).transpose()?.unwrap_or_default().join(" ");

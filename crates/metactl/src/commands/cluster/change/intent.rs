@@ -12,12 +12,12 @@ use crate::commands::cluster::installation::{lists::replace_file, same_host};
 use crate::commands::cluster::setup::{Kind, Process};
 use crate::exit::{CONFLICT, Failure};
 
-pub const VERSION: u32 = 1;
+pub(crate) const VERSION: u32 = 1;
 
 /// The processes that a command keeps, adds and removes, with what cannot be observed once it has begun.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub struct Intent {
+pub(crate) struct Intent {
     pub v: u32,
     pub cluster_id: u64,
     /// The command and its arguments. Only the same one continues this intent.
@@ -40,26 +40,26 @@ pub struct Intent {
 }
 
 impl Intent {
-    pub fn all(&self) -> impl Iterator<Item = &Process> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Process> {
         self.keep.iter().chain(&self.remove).chain(&self.add)
     }
 
     /// The processes that the cluster has afterwards.
-    pub fn wanted(&self) -> impl Iterator<Item = &Process> {
+    pub(crate) fn wanted(&self) -> impl Iterator<Item = &Process> {
         self.keep.iter().chain(&self.add)
     }
 
-    pub fn wanted_replicas(&self) -> Vec<Process> {
+    pub(crate) fn wanted_replicas(&self) -> Vec<Process> {
         self.wanted().filter(|process| process.kind == Kind::Replica).cloned().collect()
     }
 
     /// The client addresses of the replicas afterwards.
-    pub fn endpoints(&self) -> Vec<String> {
+    pub(crate) fn endpoints(&self) -> Vec<String> {
         self.wanted_replicas().iter().map(|it| format!("{}:{}", same_host(&it.host), it.port)).collect()
     }
 
     /// The existing processes whose hosts can give their software to a new host.
-    pub fn sources<'a>(&'a self, survey: &'a Survey) -> impl Iterator<Item = (&'a Process, &'a Host)> {
+    pub(crate) fn sources<'a>(&'a self, survey: &'a Survey) -> impl Iterator<Item = (&'a Process, &'a Host)> {
         let existing =
             self.keep.iter().chain(&self.remove).filter(|process| survey.record(process).is_some());
         let hosts = existing.filter_map(|process| Some((process, survey.host(&process.host)?)));
@@ -67,16 +67,16 @@ impl Intent {
         hosts.filter(|(_, host)| !host.has_package || host.release.is_some())
     }
 
-    pub fn restarted(&self) -> impl Iterator<Item = &Process> {
+    pub(crate) fn restarted(&self) -> impl Iterator<Item = &Process> {
         self.keep.iter().filter(|process| self.restart.contains_key(&process.name))
     }
 
-    pub fn changes_processes(&self) -> bool {
+    pub(crate) fn changes_processes(&self) -> bool {
         !self.add.is_empty() || !self.remove.is_empty()
     }
 
     /// Whether a new process takes the place of an old one on the same host, which must therefore go first.
-    pub fn is_in_place(&self) -> bool {
+    pub(crate) fn is_in_place(&self) -> bool {
         let succeeds = |new: &Process, old: &Process| {
             new.kind == old.kind && same_host(&new.host) == same_host(&old.host)
         };
@@ -85,14 +85,14 @@ impl Intent {
 }
 
 /// The file that holds the intent of an unfinished command.
-pub struct IntentFile {
+pub(crate) struct IntentFile {
     pub path: PathBuf,
     _lock: Option<File>,
 }
 
 impl IntentFile {
     /// With `is_exclusive`, fails while another command on this machine uses the directory.
-    pub fn open(directory: &Path, is_exclusive: bool) -> Result<Self, Failure> {
+    pub(crate) fn open(directory: &Path, is_exclusive: bool) -> Result<Self, Failure> {
         let lock = || {
             let path = directory.join("change.lock");
             let failed = |error| {
@@ -111,7 +111,7 @@ impl IntentFile {
         Ok(Self { path: directory.join("change.json"), _lock: is_exclusive.then(lock).transpose()? })
     }
 
-    pub fn read(&self) -> Result<Option<Intent>, Failure> {
+    pub(crate) fn read(&self) -> Result<Option<Intent>, Failure> {
         let failed = |reason: &dyn std::fmt::Display| Failure::of_file(&self.path, reason);
         let bytes = match fs::read(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -126,11 +126,11 @@ impl IntentFile {
         }
     }
 
-    pub fn write(&self, intent: &Intent) -> Result<(), Failure> {
+    pub(crate) fn write(&self, intent: &Intent) -> Result<(), Failure> {
         replace_file(&self.path, &format!("{:#}\n", crate::show::json(intent)))
     }
 
-    pub fn remove(&self) -> Result<(), Failure> {
+    pub(crate) fn remove(&self) -> Result<(), Failure> {
         fs::remove_file(&self.path).map_err(|error| Failure::of_file(&self.path, error))
     }
 }

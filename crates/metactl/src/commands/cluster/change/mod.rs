@@ -33,7 +33,7 @@ use crate::exit::CommandResult;
 
 /// The flags that all these commands have.
 #[derive(Debug, Args)]
-pub struct Options {
+pub(crate) struct Options {
     /// Print the remaining steps, and change nothing.
     #[arg(long)]
     dry_run: bool,
@@ -61,7 +61,7 @@ pub struct Options {
 #[command(after_help = "Examples:
   metactl cluster replace 10.0.0.2 10.0.0.4     every process of a host, dead or alive
   metactl cluster replace replica-2 10.0.0.2    a replica that lost its data, on the same host")]
-pub struct Replace {
+pub(crate) struct Replace {
     /// Host whose processes to replace, or one process.
     #[arg(value_name = "OLD")]
     old: String,
@@ -81,7 +81,7 @@ pub struct Replace {
   metactl cluster grow --hosts 10.0.0.6 --dry-run
 
 A host that already has a process of the role gets another only if you name its port.")]
-pub struct Grow {
+pub(crate) struct Grow {
     #[command(flatten)]
     hosts: Hosts,
     #[command(flatten)]
@@ -95,7 +95,7 @@ pub struct Grow {
 #[command(after_help = "Examples:
   metactl cluster shrink replica-4 replica-5
   metactl cluster shrink 10.0.0.6")]
-pub struct Shrink {
+pub(crate) struct Shrink {
     /// Hosts whose processes to remove, or single processes.
     #[arg(value_name = "HOST|NAME", required = true)]
     targets: Vec<String>,
@@ -108,7 +108,7 @@ pub struct Shrink {
 #[command(after_help = "Examples:
   metactl cluster restart
   metactl cluster restart 10.0.0.2 jobmaster-3")]
-pub struct Restart {
+pub(crate) struct Restart {
     /// Hosts or processes to restart [default: all]
     #[arg(value_name = "HOST|NAME")]
     targets: Vec<String>,
@@ -124,7 +124,7 @@ pub struct Restart {
 #[command(after_help = "Examples:
   metactl cluster upgrade metastore_0.7.0_amd64.deb
   metactl cluster upgrade metastore-0.7.0-linux-x86_64.tar.gz replica-1    only this process, to observe it")]
-pub struct Upgrade {
+pub(crate) struct Upgrade {
     /// The .deb, the .rpm or the archive on this machine, or the unpacked archive.
     #[arg(value_name = "RELEASE", value_parser = expand_path)]
     release: PathBuf,
@@ -133,26 +133,26 @@ pub struct Upgrade {
 }
 
 impl Replace {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let request = Request::Replace { old: self.old, new: self.new };
         run::run(globals, &self.options, request, self.validity).await
     }
 }
 
 impl Grow {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         run::run(globals, &self.options, Request::Grow(self.hosts), self.validity).await
     }
 }
 
 impl Shrink {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         run::run(globals, &self.options, Request::Shrink(self.targets), Validity::default()).await
     }
 }
 
 impl Restart {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         self.run_with(globals, None).await
     }
 
@@ -164,7 +164,7 @@ impl Restart {
 }
 
 impl Upgrade {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let is_dry_run = self.restart.options.dry_run;
         let code = self.restart.run_with(globals, Some(Release::open(&self.release)?)).await?;
         if !is_dry_run {

@@ -20,7 +20,7 @@ use crate::store::Store;
 
 /// A member of the store.
 #[derive(Debug, Clone, Default)]
-pub struct Member {
+pub(crate) struct Member {
     pub id: u64,
     /// Empty until its replica has started.
     pub name: String,
@@ -37,7 +37,7 @@ pub struct Member {
 
 /// A dispatcher or a node that is registered, or has left recently.
 #[derive(Debug, Clone)]
-pub struct Node {
+pub(crate) struct Node {
     /// `None` if it advertises no address.
     pub process: Option<Process>,
     pub state: NodeState,
@@ -49,11 +49,11 @@ pub struct Node {
 }
 
 impl Node {
-    pub fn is_registered(&self) -> bool {
+    pub(crate) fn is_registered(&self) -> bool {
         !matches!(self.state, NodeState::Stopped | NodeState::Lost)
     }
 
-    pub fn serves(&self) -> bool {
+    pub(crate) fn serves(&self) -> bool {
         matches!(self.state, NodeState::Alive | NodeState::Cordoned | NodeState::Draining)
     }
 
@@ -83,7 +83,7 @@ fn split(url: &str) -> Option<(String, u16)> {
 
 impl Member {
     /// The replica of a member that has started.
-    pub fn process(&self) -> Option<Process> {
+    pub(crate) fn process(&self) -> Option<Process> {
         let ((host, port), (_, peer_port)) = (split(self.endpoint.as_ref()?)?, split(&self.peer)?);
         Some(Process {
             name: self.name.clone(),
@@ -95,7 +95,7 @@ impl Member {
     }
 
     /// Whether it has the peer address of `process`, or is the replica of that name and client address.
-    pub fn is_at(&self, process: &Process) -> bool {
+    pub(crate) fn is_at(&self, process: &Process) -> bool {
         let host = same_host(&process.host);
         process.kind == Kind::Replica
             && (split(&self.peer) == process.second_port.map(|port| (host, port))
@@ -105,7 +105,7 @@ impl Member {
 
 /// What the store knows about the cluster.
 #[derive(Debug, Clone, Default)]
-pub struct Cluster {
+pub(crate) struct Cluster {
     pub id: u64,
     pub members: Vec<Member>,
     pub nodes: BTreeMap<String, Node>,
@@ -115,7 +115,7 @@ pub struct Cluster {
 
 impl Cluster {
     /// Needs a quorum. Points `globals` at the current members, because those that it had may be leaving.
-    pub async fn observe(globals: &mut Globals) -> Result<Self, Failure> {
+    pub(crate) async fn observe(globals: &mut Globals) -> Result<Self, Failure> {
         let store = Store::connect(globals).await?;
         let list =
             store.call("", store.cluster().member_list(pb::MemberListRequest { linearizable: true })).await?;
@@ -134,7 +134,7 @@ impl Cluster {
     }
 
     /// The member of a replica of `intent`.
-    pub fn member(&self, intent: &Intent, process: &Process) -> Option<&Member> {
+    pub(crate) fn member(&self, intent: &Intent, process: &Process) -> Option<&Member> {
         self.members.iter().find(|member| match intent.remove.contains(process) {
             true => intent.removed_members.get(&process.name) == Some(&member.id),
             false => member.is_at(process) && intent.removed_members.values().all(|id| *id != member.id),
@@ -142,12 +142,12 @@ impl Cluster {
     }
 
     /// True for a process that cannot serve until the cluster is unfrozen.
-    pub fn holds_back(&self, process: &Process) -> bool {
+    pub(crate) fn holds_back(&self, process: &Process) -> bool {
         self.is_frozen && process.kind != Kind::Replica
     }
 
     /// Why a process of `intent` does not serve.
-    pub fn problem(&self, intent: &Intent, process: &Process) -> Option<String> {
+    pub(crate) fn problem(&self, intent: &Intent, process: &Process) -> Option<String> {
         if process.kind != Kind::Replica {
             let serves = self.nodes.get(&process.name).is_some_and(Node::serves);
             return (!serves).then(|| "it is not registered".to_owned());

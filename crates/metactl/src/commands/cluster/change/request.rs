@@ -12,7 +12,7 @@ use crate::commands::cluster::site::{Release, Site};
 use crate::exit::{CONFLICT, Failure};
 
 /// What the user asks for.
-pub enum Request {
+pub(crate) enum Request {
     Replace { old: String, new: String },
     Grow(Hosts),
     Shrink(Vec<String>),
@@ -20,12 +20,12 @@ pub enum Request {
 }
 
 impl Request {
-    pub fn release(&self) -> Option<&Release> {
+    pub(crate) fn release(&self) -> Option<&Release> {
         if let Self::Restart { release, .. } = self { release.as_ref() } else { None }
     }
 
     /// The command and the arguments that identify it.
-    pub fn command(&self, site: &Site) -> String {
+    pub(crate) fn command(&self, site: &Site) -> String {
         let mut words = match self {
             Self::Replace { old, new } => vec![format!("replace {old} {new}")],
             Self::Grow(hosts) => vec![format!("grow {hosts}")],
@@ -42,7 +42,12 @@ impl Request {
     }
 
     /// Surveys the hosts, and decides which processes are kept, added, removed and restarted.
-    pub fn resolve(&self, site: &Site, cluster: &Cluster, survey: &mut Survey) -> Result<Intent, Failure> {
+    pub(crate) fn resolve(
+        &self,
+        site: &Site,
+        cluster: &Cluster,
+        survey: &mut Survey,
+    ) -> Result<Intent, Failure> {
         let drained = cluster.nodes.iter().filter(|(_, node)| node.is_draining);
         let cordoned = cluster.nodes.iter().filter(|(_, node)| node.state == NodeState::Cordoned);
         let mut intent = Intent {

@@ -27,7 +27,7 @@ const GRACE: Duration = Duration::from_secs(20);
 /// The interval between checks that an awaited process is still running.
 const LIVENESS_INTERVAL: Duration = Duration::from_secs(5);
 
-pub async fn run(
+pub(crate) async fn run(
     globals: &Globals,
     options: &Options,
     request: Request,

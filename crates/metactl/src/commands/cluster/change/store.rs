@@ -15,14 +15,14 @@ use crate::show::Progress;
 use crate::store::Store;
 
 /// Adds a member slot. The store promotes its learner once that has caught up.
-pub async fn add_member(globals: &Globals, process: &Process) -> Result<(), Failure> {
+pub(crate) async fn add_member(globals: &Globals, process: &Process) -> Result<(), Failure> {
     let peer = format!("http://{}:{}", same_host(&process.host), process.second_port.unwrap_or_default());
     let store = Store::connect(globals).await?;
     let request = pb::MemberAddRequest { peer_ur_ls: vec![peer], is_learner: false };
     store.call("member list", store.cluster().member_add(request)).await.map(drop)
 }
 
-pub async fn remove_member(globals: &Globals, id: u64) -> Result<(), Failure> {
+pub(crate) async fn remove_member(globals: &Globals, id: u64) -> Result<(), Failure> {
     let store = Store::connect(globals).await?;
     unless_gone(
         store.call("member list", store.cluster().member_remove(pb::MemberRemoveRequest { id })).await,
@@ -36,7 +36,7 @@ fn unless_gone<T>(result: Result<T, Failure>) -> Result<(), Failure> {
     }
 }
 
-pub async fn drain(
+pub(crate) async fn drain(
     globals: &Globals,
     node: &str,
     timeout: Duration,
@@ -51,11 +51,11 @@ pub async fn drain(
     }
 }
 
-pub async fn undrain(globals: &Globals, node: &str) -> Result<(), Failure> {
+pub(crate) async fn undrain(globals: &Globals, node: &str) -> Result<(), Failure> {
     unless_gone(globals.client().cancel_drain(node).await)
 }
 
-pub async fn forget(globals: &Globals, cluster: &Cluster, node: &str) -> Result<(), Failure> {
+pub(crate) async fn forget(globals: &Globals, cluster: &Cluster, node: &str) -> Result<(), Failure> {
     if cluster.nodes.get(node).is_some_and(|it| it.is_registered()) {
         return Err(Failure::unavailable(format!(
             "{node} is still registered; if its host is up, stop it there"
@@ -65,7 +65,7 @@ pub async fn forget(globals: &Globals, cluster: &Cluster, node: &str) -> Result<
 }
 
 /// Gives each package of a leaving node to a new node. Without one, only a package that no staying node has is copied.
-pub async fn copy_packages(
+pub(crate) async fn copy_packages(
     globals: &Globals,
     (intent, cluster): (&Intent, &Cluster),
     node: &str,

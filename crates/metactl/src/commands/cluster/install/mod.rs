@@ -31,7 +31,7 @@ It needs ssh to every host, as root or as a user who may use sudo without a pass
 /// The flags of `cluster install`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Install {
+pub(crate) struct Install {
     /// The .deb, the .rpm or the archive on this machine [default: the hosts have it already]
     #[arg(value_name = "RELEASE", value_parser = expand_path)]
     release: Option<PathBuf>,
@@ -57,7 +57,7 @@ pub(super) struct FlinkFlags {
 
 impl FlinkFlags {
     /// Returns the Flink and its state directory.
-    pub fn open(&self) -> Result<Option<(Flink, &str)>, Failure> {
+    pub(crate) fn open(&self) -> Result<Option<(Flink, &str)>, Failure> {
         Ok(self.flink.as_deref().map(Flink::open).transpose()?.zip(self.flink_state_dir.as_deref()))
     }
 }
@@ -70,7 +70,7 @@ fn state_dir(text: &str) -> Result<String, &'static str> {
 }
 
 impl Install {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let site = Site::open(&self.site, true)?;
         let directory = site.cluster_directory()?;
         let (processes, administrator) = (members::listed(directory)?, site.as_administrator(globals)?);
@@ -118,21 +118,21 @@ pub(super) struct Installer<'a> {
 }
 
 impl<'a> Installer<'a> {
-    pub fn new(site: &'a Site, processes: &'a [Process], survey: Survey) -> Self {
+    pub(crate) fn new(site: &'a Site, processes: &'a [Process], survey: Survey) -> Self {
         Self { site, processes, survey, progress: Progress::new(), discards_saved_flink: false }
     }
 
-    pub fn read_hosts(&mut self) {
+    pub(crate) fn read_hosts(&mut self) {
         self.survey = self.site.survey().lenient();
         self.survey.add(&self.site.home, self.processes.iter().map(|process| process.host.as_str()));
     }
 
-    pub fn hosts(&self) -> Vec<&'a str> {
+    pub(crate) fn hosts(&self) -> Vec<&'a str> {
         BTreeSet::from_iter(self.processes.iter().map(|process| process.host.as_str())).into_iter().collect()
     }
 
     /// One process of each host that runs jobs.
-    pub fn nodes(&self) -> Vec<&Process> {
+    pub(crate) fn nodes(&self) -> Vec<&Process> {
         let mut hosts = BTreeSet::new();
         self.processes.iter().filter(|it| it.runs_jobs() && hosts.insert(&it.host)).collect()
     }
@@ -142,7 +142,7 @@ impl<'a> Installer<'a> {
     }
 
     /// Like [`Self::check_occupants`], and fails unless every host has the software or can take `release`.
-    pub fn check(&self, release: Option<&Release>) -> Result<(), Failure> {
+    pub(crate) fn check(&self, release: Option<&Release>) -> Result<(), Failure> {
         self.check_occupants()?;
         for host in self.hosts() {
             let Some(found) = self.survey.host(host) else { continue };
@@ -163,7 +163,7 @@ impl<'a> Installer<'a> {
     }
 
     /// Fails unless every host can be reached, and is free for its processes.
-    pub fn check_occupants(&self) -> Result<(), Failure> {
+    pub(crate) fn check_occupants(&self) -> Result<(), Failure> {
         for Process { name, host, kind, .. } in self.processes {
             let found = self.survey.host(host);
             let found = found.ok_or_else(|| {
@@ -185,7 +185,7 @@ impl<'a> Installer<'a> {
     }
 
     /// Applies `work` to all items at once, and names the item in each failure.
-    pub fn each<T: Sync>(
+    pub(crate) fn each<T: Sync>(
         &self,
         action: &str,
         items: &[T],
@@ -220,7 +220,7 @@ impl<'a> Installer<'a> {
     }
 
     /// Gives the hosts the software and the configs that they lack. Starts and stops nothing.
-    pub fn prepare(
+    pub(crate) fn prepare(
         &mut self,
         release: Option<&Release>,
         flink: Option<&(Flink, &str)>,
@@ -256,13 +256,13 @@ impl<'a> Installer<'a> {
     }
 
     /// Enables and starts the units of `processes`.
-    pub fn start(&self, processes: &[&Process]) -> Result<(), Failure> {
+    pub(crate) fn start(&self, processes: &[&Process]) -> Result<(), Failure> {
         let start = |process: &&Process| self.site.systemctl(process, &["enable", "--quiet", "--now"]);
         self.each("start", processes, |process| process.name.clone(), start)
     }
 
     /// A state directory on each node's own disk would lose the state at the first failover.
-    pub fn check_shared(&self, nodes: &[&Process], path: &str) -> Result<(), Failure> {
+    pub(crate) fn check_shared(&self, nodes: &[&Process], path: &str) -> Result<(), Failure> {
         let Some((first, others)) = nodes.split_first() else { return Ok(()) };
         let (site, probe) = (self.site, format!(".metastore-probe-{:016x}", rand::random::<u64>()));
         let on = |node: &Process, operation| {

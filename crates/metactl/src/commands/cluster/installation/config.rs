@@ -8,7 +8,7 @@ use crate::commands::cluster::setup::Kind;
 use crate::exit::Failure;
 
 /// Prints a config file of this machine with the `metastored` in `home`.
-pub fn print(home: &Path, kind: Kind, file: &Path) -> Result<String, Failure> {
+pub(crate) fn print(home: &Path, kind: Kind, file: &Path) -> Result<String, Failure> {
     let mut command = Command::new(home.join("bin/metastored"));
     Output::of(command.args([kind.name(), "--print-config", "--config"]).arg(file), None).into_result()
 }
@@ -23,25 +23,28 @@ fn entries(printed: &str) -> impl Iterator<Item = (&str, &str, &str)> {
 }
 
 /// The value of `key`, without the quotes of a string. Empty if it is not set.
-pub fn value<'a>(printed: &'a str, key: &str) -> &'a str {
+pub(crate) fn value<'a>(printed: &'a str, key: &str) -> &'a str {
     let found = entries(printed).find(|entry| entry.0 == key);
     found.map_or("", |(_, value, _)| process_kit::text::unquote(value))
 }
 
 /// The keys that `file` sets, with their values as TOML.
-pub fn set_in<'a>(printed: &'a str, file: &Path) -> impl Iterator<Item = (&'a str, &'a str)> + use<'a> {
+pub(crate) fn set_in<'a>(
+    printed: &'a str,
+    file: &Path,
+) -> impl Iterator<Item = (&'a str, &'a str)> + use<'a> {
     let place = format!("{}:", file.display());
     entries(printed).filter(move |entry| entry.2.starts_with(&place)).map(|(key, value, _)| (key, value))
 }
 
 /// Whether `key` selects how a process is secured. All processes of a cluster must agree on those.
-pub fn is_security_key(key: &str) -> bool {
+pub(crate) fn is_security_key(key: &str) -> bool {
     let is_file = ["tls.cert-file", "tls.key-file", "tls.ca-file", "tls.crl-file"].contains(&key);
     key.starts_with("security.") || (key.starts_with("tls.") && !is_file)
 }
 
 /// The config key of the port that shows whether a process serves, without `listen.`.
-pub fn port_name(kind: Kind) -> &'static str {
+pub(crate) fn port_name(kind: Kind) -> &'static str {
     match kind {
         Kind::Replica => "client",
         Kind::Dispatcher => "rest",

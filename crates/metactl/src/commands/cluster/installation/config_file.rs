@@ -7,10 +7,10 @@ use toml::{Table, Value};
 
 /// The keys that a file sets, by their full names. It is displayed as a config file, without the comments.
 #[derive(Debug, Default, Clone, PartialEq)]
-pub struct ConfigFile(BTreeMap<String, Value>);
+pub(crate) struct ConfigFile(BTreeMap<String, Value>);
 
 impl ConfigFile {
-    pub fn parse(text: &str) -> Result<Self, toml::de::Error> {
+    pub(crate) fn parse(text: &str) -> Result<Self, toml::de::Error> {
         let mut file = Self::default();
         file.add("", text.parse()?);
         Ok(file)
@@ -26,28 +26,28 @@ impl ConfigFile {
     }
 
     /// True if two texts differ at most in their comments and their layout.
-    pub fn are_equivalent(one: &str, other: &str) -> bool {
+    pub(crate) fn are_equivalent(one: &str, other: &str) -> bool {
         one == other || matches!((Self::parse(one), Self::parse(other)), (Ok(one), Ok(other)) if one == other)
     }
 
     /// Returns a string, unless it is empty.
-    pub fn text(&self, key: &str) -> Option<&str> {
+    pub(crate) fn text(&self, key: &str) -> Option<&str> {
         self.0.get(key)?.as_str().filter(|text| !text.is_empty())
     }
 
     /// Returns the items of an array, or of a string with commas.
-    pub fn list(&self, key: &str) -> Vec<&str> {
+    pub(crate) fn list(&self, key: &str) -> Vec<&str> {
         match self.0.get(key) {
             Some(Value::Array(items)) => items.iter().filter_map(Value::as_str).collect(),
             _ => self.text(key).into_iter().flat_map(|text| text.split(',')).map(str::trim).collect(),
         }
     }
 
-    pub fn set(&mut self, key: &str, text: &str) {
+    pub(crate) fn set(&mut self, key: &str, text: &str) {
         self.0.insert(key.to_owned(), text.into());
     }
 
-    pub fn remove(&mut self, key: &str) {
+    pub(crate) fn remove(&mut self, key: &str) {
         self.0.remove(key);
     }
 }

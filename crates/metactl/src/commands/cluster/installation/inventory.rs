@@ -11,14 +11,14 @@ use super::{Entry, Home, Layout, Output, absolute_path, same_host};
 use crate::commands::cluster::setup::{Kind, Process};
 use crate::exit::Failure;
 
-pub const FILE: &str = "PROCESSES";
+pub(crate) const FILE: &str = "PROCESSES";
 /// The files of every process, in the order in which they are installed: the certificate follows its key.
-pub const PROCESS_FILES: [&str; 5] = ["crl.pem", "ca.crt", "config.toml", "tls.key", "tls.crt"];
+pub(crate) const PROCESS_FILES: [&str; 5] = ["crl.pem", "ca.crt", "config.toml", "tls.key", "tls.crt"];
 /// The keys for secrets, which only dispatchers have.
-pub const KEY_FILE: &str = "secrets.key";
+pub(crate) const KEY_FILE: &str = "secrets.key";
 
 /// Where the inventory is.
-pub enum Found {
+pub(crate) enum Found {
     Directory(PathBuf),
     /// The cluster directory is stored offline, and `secrets/` has a copy.
     Copy(PathBuf),
@@ -31,7 +31,7 @@ fn may_hold(directory: &Path, names: &[&str]) -> bool {
 }
 
 /// Returns `None` if the cluster is not secured.
-pub fn find(home: &Home) -> Result<Option<Found>, Failure> {
+pub(crate) fn find(home: &Home) -> Result<Option<Found>, Failure> {
     let directory = home.named_directory.clone().unwrap_or_else(|| absolute_path(home.path.join("secure")));
     if home.named_directory.is_none() && !may_hold(&directory, &[FILE, "cluster.json", ".staging", ".commit"])
     {
@@ -47,7 +47,7 @@ pub fn find(home: &Home) -> Result<Option<Found>, Failure> {
     Ok(Some(Found::Directory(directory)))
 }
 
-pub fn read(home: &Home, found: Found) -> Result<Layout, Failure> {
+pub(crate) fn read(home: &Home, found: Found) -> Result<Layout, Failure> {
     let (path, directory, advice) = match found {
         Found::Directory(it) => {
             (it.join(FILE), Some(it), "run 'metactl cluster init', as the user who runs this script")
@@ -105,7 +105,7 @@ pub(super) fn match_records(layout: &mut Layout, survey: &Survey) {
 }
 
 /// Writes a tar archive of the files that a process has in the cluster directory, and of the inventory.
-pub fn pack(directory: &Path, name: &str, to: &mut dyn Write) -> io::Result<()> {
+pub(crate) fn pack(directory: &Path, name: &str, to: &mut dyn Write) -> io::Result<()> {
     let (from, mut archive) = (directory.join("processes").join(name), tar::Builder::new(to));
     for file in PROCESS_FILES.into_iter().chain(from.join(KEY_FILE).exists().then_some(KEY_FILE)) {
         archive.append_path_with_name(from.join(file), file)?;
@@ -115,7 +115,7 @@ pub fn pack(directory: &Path, name: &str, to: &mut dyn Write) -> io::Result<()> 
 }
 
 /// Installs the files of a process on its host. Without a cluster directory, the host keeps those that it has.
-pub fn push(home: &Home, directory: Option<&Path>, Process { name, host, .. }: &Process) -> Output {
+pub(crate) fn push(home: &Home, directory: Option<&Path>, Process { name, host, .. }: &Process) -> Output {
     let Some(directory) = directory else { return Output { is_ok: true, ..Output::default() } };
     if !directory.join("processes").join(name).is_dir() {
         return Output::failed(format!("{name} has no certificate: add it with 'metactl cluster grow'"));
@@ -124,7 +124,7 @@ pub fn push(home: &Home, directory: Option<&Path>, Process { name, host, .. }: &
 }
 
 /// Copies the inventory into `secrets/`, so that the scripts work while the cluster directory is stored offline.
-pub fn keep(home: &Home, directory: &Path) -> Result<(), Failure> {
+pub(crate) fn keep(home: &Home, directory: &Path) -> Result<(), Failure> {
     let (from, secrets) = (directory.join(FILE), home.path.join("secrets"));
     let created = DirBuilder::new().recursive(true).mode(0o700).create(&secrets);
     created.map_err(|error| Failure::of_file(&secrets, error))?;

@@ -7,7 +7,7 @@ use crate::commands::cluster::setup::{HOSTING_PORT, Kind, Process, SEPARATE_JOBM
 
 /// What a process is told about its cluster.
 #[derive(Clone, Copy)]
-pub struct Peers<'a> {
+pub(crate) struct Peers<'a> {
     pub replicas: &'a [Process],
     pub separate_jobmasters: bool,
     /// The cluster directory, from which its files are sent first.
@@ -16,13 +16,13 @@ pub struct Peers<'a> {
 
 /// The route that must respond before a process counts as started.
 #[derive(Clone, Copy)]
-pub enum Route {
+pub(crate) enum Route {
     Ready,
     Live,
 }
 
 /// The `KEY=VALUE` overrides of a process that listens on `address`.
-pub fn settings(process: &Process, address: &str, peers: Peers) -> Vec<String> {
+pub(crate) fn settings(process: &Process, address: &str, peers: Peers) -> Vec<String> {
     let at = |process: &Process, port: u16| format!("{}:{port}", same_host(&process.host));
     let listen = |name: &str, port: u16| {
         [format!("listen.{name}={address}:{port}"), format!("advertise.{name}={}", at(process, port))]
@@ -49,7 +49,12 @@ pub fn settings(process: &Process, address: &str, peers: Peers) -> Vec<String> {
 
 impl Home {
     /// Sends a process its files, and then calls `next` with its address.
-    pub fn prepare(&self, process: &Process, peers: Peers, next: impl FnOnce(&str) -> Output) -> Output {
+    pub(crate) fn prepare(
+        &self,
+        process: &Process,
+        peers: Peers,
+        next: impl FnOnce(&str) -> Output,
+    ) -> Output {
         let host = &process.host;
         let address = match address_of(host) {
             Ok(address) => address,
@@ -65,7 +70,7 @@ impl Home {
     }
 
     /// Starts a process unless it is running, and waits until `route` responds.
-    pub fn start(&self, process: &Process, peers: Peers, route: Route) -> Output {
+    pub(crate) fn start(&self, process: &Process, peers: Peers, route: Route) -> Output {
         let route = match route {
             Route::Ready => "readyz",
             Route::Live => "livez",
@@ -81,7 +86,7 @@ impl Home {
         started
     }
 
-    pub fn stop(&self, host: &str, name: &str) -> Output {
+    pub(crate) fn stop(&self, host: &str, name: &str) -> Output {
         self.run(host, &self.process_sh(&["stop", name]), None)
     }
 }

@@ -9,7 +9,7 @@ use crate::commands::cluster::setup::{HOSTING_PORT, Kind, PORT_STEP, Process};
 use crate::exit::Failure;
 
 /// The name of the list of `kind` in `conf/`.
-pub fn file_name(kind: Kind) -> &'static str {
+pub(crate) fn file_name(kind: Kind) -> &'static str {
     match kind {
         Kind::Replica => "REPLICAS",
         Kind::Dispatcher => "DISPATCHERS",
@@ -39,7 +39,7 @@ fn without_comment(line: &str) -> &str {
 }
 
 /// Reads the three lists. Each process has the name and the ports of its line's position, until names are assigned.
-pub fn read(home: &Home) -> Result<Layout, Failure> {
+pub(crate) fn read(home: &Home) -> Result<Layout, Failure> {
     let mut layout = Layout::default();
     for kind in Kind::ALL {
         let path = path(home, kind);
@@ -72,7 +72,7 @@ pub(super) fn nth_port(first: u16, place: usize) -> u16 {
 }
 
 /// A process with the second port that follows from its port or its place.
-pub fn at_place(name: String, kind: Kind, host: &str, port: u16, place: usize) -> Process {
+pub(crate) fn at_place(name: String, kind: Kind, host: &str, port: u16, place: usize) -> Process {
     let second_port = match kind {
         Kind::Replica => Some(port + 1),
         Kind::Dispatcher => Some(nth_port(HOSTING_PORT, place)),
@@ -82,7 +82,7 @@ pub fn at_place(name: String, kind: Kind, host: &str, port: u16, place: usize) -
 }
 
 /// Splits `HOST`, `HOST:PORT`, or the same as an `http://` URL.
-pub fn split_address(text: &str) -> Result<(&str, Option<u16>), String> {
+pub(crate) fn split_address(text: &str) -> Result<(&str, Option<u16>), String> {
     let rest = text.strip_prefix("http://").unwrap_or(text);
     let rest = rest.strip_suffix('/').unwrap_or(rest);
     let is_number = |port: &str| !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
@@ -115,13 +115,13 @@ fn is_host(host: &str) -> bool {
 }
 
 /// Whether `text` is valid as the name of a host or of a process.
-pub fn is_name(text: &str) -> bool {
+pub(crate) fn is_name(text: &str) -> bool {
     text.starts_with(|first: char| first.is_ascii_alphanumeric())
         && text.chars().all(|char| char.is_ascii_alphanumeric() || "._-".contains(char))
 }
 
 /// Rewrites the lines for the hosts and roles of `changed`, so that they list what `wanted` has there.
-pub fn update(home: &Home, changed: &[Process], wanted: &[Process]) -> Result<(), Failure> {
+pub(crate) fn update(home: &Home, changed: &[Process], wanted: &[Process]) -> Result<(), Failure> {
     for Process { kind, host, .. } in changed {
         let is_there = |it: &&Process| it.kind == *kind && same_host(&it.host) == same_host(host);
         let ports: Vec<_> = wanted.iter().filter(is_there).map(|process| process.port).collect();
@@ -144,7 +144,7 @@ fn with_ports(text: &str, kind: Kind, host: &str, ports: &[u16]) -> String {
 }
 
 /// Writes the three lists as a tar archive.
-pub fn pack(home: &Home, to: &mut dyn Write) -> io::Result<()> {
+pub(crate) fn pack(home: &Home, to: &mut dyn Write) -> io::Result<()> {
     let mut archive = tar::Builder::new(to);
     Kind::ALL
         .into_iter()
@@ -153,7 +153,7 @@ pub fn pack(home: &Home, to: &mut dyn Write) -> io::Result<()> {
 }
 
 /// Writes a file atomically. It keeps its permissions.
-pub fn replace_file(path: &Path, text: &str) -> Result<(), Failure> {
+pub(crate) fn replace_file(path: &Path, text: &str) -> Result<(), Failure> {
     let write = || {
         let parent = path.parent().unwrap_or(path);
         let mut file = tempfile::NamedTempFile::new_in(parent)?;

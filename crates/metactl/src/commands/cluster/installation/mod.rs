@@ -3,28 +3,28 @@
 //! The start scripts (`scripts`) and the operations on hosts (`site`) both build on this. A host may have an earlier
 //! release, so it is asked only to run its `process.sh` or a script that is sent along.
 
-pub mod config;
+pub(crate) mod config;
 mod config_file;
-pub mod inventory;
+pub(crate) mod inventory;
 mod launch;
-pub mod lists;
+pub(crate) mod lists;
 mod names;
 mod remote;
-pub mod survey;
+pub(crate) mod survey;
 
 use std::path::{Component, Path, PathBuf};
 
-pub use self::config_file::ConfigFile;
-pub use self::launch::{Peers, Route, settings};
-pub use self::names::assign_names;
-pub use self::remote::{Input, Output, Terminal, address_of, in_parallel, is_local, quote, same_host};
+pub(crate) use self::config_file::ConfigFile;
+pub(crate) use self::launch::{Peers, Route, settings};
+pub(crate) use self::names::assign_names;
+pub(crate) use self::remote::{Input, Output, Terminal, address_of, in_parallel, is_local, quote, same_host};
 use self::survey::Record;
 use super::setup::{Kind, Process};
 use crate::exit::Failure;
 
 /// The unpacked archive, which has the same path on every host.
 #[derive(Debug, Clone, Default)]
-pub struct Home {
+pub(crate) struct Home {
     pub path: PathBuf,
     /// The cluster directory, if the user named one.
     pub named_directory: Option<PathBuf>,
@@ -34,14 +34,14 @@ pub struct Home {
 
 impl Home {
     /// The path of `below`, as an argument of a command.
-    pub fn file(&self, below: &str) -> String {
+    pub(crate) fn file(&self, below: &str) -> String {
         self.path.join(below).display().to_string()
     }
 }
 
 /// A listed process, with what is known about its data.
 #[derive(Debug, Clone)]
-pub struct Entry {
+pub(crate) struct Entry {
     pub process: Process,
     /// Whether its line names a port.
     pub has_port: bool,
@@ -51,14 +51,14 @@ pub struct Entry {
 }
 
 impl Entry {
-    pub fn new(process: Process) -> Self {
+    pub(crate) fn new(process: Process) -> Self {
         Self { process, has_port: true, problem: None, record: None }
     }
 }
 
 /// The processes of a cluster that the start scripts run.
 #[derive(Debug, Clone, Default)]
-pub struct Layout {
+pub(crate) struct Layout {
     /// In the order of the lists.
     pub entries: Vec<Entry>,
     /// Whether the processes come from the inventory of a secured cluster, and not from the host lists.
@@ -69,27 +69,27 @@ pub struct Layout {
 
 impl Layout {
     /// Reads the inventory if there is one, and otherwise the host lists.
-    pub fn read(home: &Home) -> Result<Self, Failure> {
+    pub(crate) fn read(home: &Home) -> Result<Self, Failure> {
         match inventory::find(home)? {
             Some(found) => inventory::read(home, found),
             None => lists::read(home),
         }
     }
 
-    pub fn of_kind(&self, kind: Kind) -> impl Iterator<Item = &Entry> {
+    pub(crate) fn of_kind(&self, kind: Kind) -> impl Iterator<Item = &Entry> {
         self.entries.iter().filter(move |entry| entry.process.kind == kind)
     }
 
-    pub fn replicas(&self) -> Vec<Process> {
+    pub(crate) fn replicas(&self) -> Vec<Process> {
         self.of_kind(Kind::Replica).map(|entry| entry.process.clone()).collect()
     }
 
-    pub fn hosts(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn hosts(&self) -> impl Iterator<Item = &str> {
         self.entries.iter().map(|entry| entry.process.host.as_str())
     }
 
     /// Whether jobs run in nodes, and not in the dispatchers.
-    pub fn has_separate_jobmasters(&self, home: &Home) -> Result<bool, Failure> {
+    pub(crate) fn has_separate_jobmasters(&self, home: &Home) -> Result<bool, Failure> {
         if self.is_secured {
             return Ok(self.of_kind(Kind::Dispatcher).all(|entry| entry.process.second_port.is_none()));
         }
@@ -99,7 +99,7 @@ impl Layout {
     }
 
     /// Fails if two of the processes that are started would listen on one port of a host.
-    pub fn check_ports(&self, home: &Home, separate_jobmasters: bool) -> Result<(), Failure> {
+    pub(crate) fn check_ports(&self, home: &Home, separate_jobmasters: bool) -> Result<(), Failure> {
         let mut taken = std::collections::HashMap::new();
         for Entry { process, .. } in Kind::ALL.into_iter().flat_map(|kind| self.of_kind(kind)) {
             let ports = match (process.kind, separate_jobmasters) {
@@ -123,12 +123,12 @@ impl Layout {
 }
 
 /// The value of an environment variable, unless it is empty.
-pub fn variable(name: &str) -> Option<String> {
+pub(crate) fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 /// Resolves links, and a leading `~` that no shell expanded. The path need not exist.
-pub fn absolute_path(path: impl AsRef<Path>) -> PathBuf {
+pub(crate) fn absolute_path(path: impl AsRef<Path>) -> PathBuf {
     let path = path.as_ref();
     let path = match (path.strip_prefix("~"), variable("HOME")) {
         (Ok(rest), Some(home)) if !path.exists() => Path::new(&home).join(rest),

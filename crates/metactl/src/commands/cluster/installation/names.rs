@@ -24,7 +24,7 @@ use crate::commands::cluster::setup::{HOSTING_PORT, Kind, PORT_STEP, Process};
 const DEFAULT_PORTS: u16 = 1000;
 
 /// Returns `listed` with the names and ports that follow from the hosts in `survey`.
-pub fn assign_names(home: &Home, listed: &Layout, survey: &Survey) -> Layout {
+pub(crate) fn assign_names(home: &Home, listed: &Layout, survey: &Survey) -> Layout {
     let mut layout = listed.clone();
     if layout.is_secured {
         inventory::match_records(&mut layout, survey);
@@ -41,7 +41,7 @@ pub fn assign_names(home: &Home, listed: &Layout, survey: &Survey) -> Layout {
 
 impl Home {
     /// Records on this machine where a process was started, for when its disk is unreachable or has been wiped.
-    pub fn remember(&self, Process { name, host, port, second_port, .. }: &Process) {
+    pub(crate) fn remember(&self, Process { name, host, port, second_port, .. }: &Process) {
         let line = format!("{name} {}:{port} {} 0 -\n", same_host(host), second_port.unwrap_or(HOSTING_PORT));
         let run = self.path.join("run");
         // The scripts also work from an archive that this user cannot write to.
@@ -49,7 +49,7 @@ impl Home {
     }
 
     /// What [`Self::remember`] has recorded.
-    pub fn remembered(&self) -> Vec<Record> {
+    pub(crate) fn remembered(&self) -> Vec<Record> {
         let files =
             fs::read_dir(self.path.join("run")).into_iter().flatten().flatten().map(|entry| entry.path());
         let files: BTreeSet<_> =
@@ -68,7 +68,7 @@ impl Home {
 
 impl Record {
     /// Whether the name is one that a line can get: the role and a number.
-    pub fn is_numbered(&self) -> bool {
+    pub(crate) fn is_numbered(&self) -> bool {
         self.name.split_once('-').is_some_and(|(_, number)| number.parse::<u64>().is_ok())
     }
 }

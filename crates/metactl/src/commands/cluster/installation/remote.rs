@@ -14,11 +14,11 @@ const SSH_OPTIONS: [&str; 4] =
 const FORWARDED: [&str; 3] = ["METASTORE_DATA", "METASTORE_START_SECONDS", "METASTORE_STOP_SECONDS"];
 
 /// Writes the standard input of a command.
-pub type Input<'a> = &'a (dyn Fn(&mut dyn Write) -> io::Result<()> + Sync);
+pub(crate) type Input<'a> = &'a (dyn Fn(&mut dyn Write) -> io::Result<()> + Sync);
 
 /// What a command on another host is connected to.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Terminal {
+pub(crate) enum Terminal {
     NoInput,
     Piped,
     /// A terminal, so that the command ends with the connection.
@@ -27,7 +27,7 @@ pub enum Terminal {
 
 /// The result of a command.
 #[derive(Debug, Default)]
-pub struct Output {
+pub(crate) struct Output {
     pub is_ok: bool,
     /// Whether it has exited as ssh does when it gets no session.
     pub is_disconnected: bool,
@@ -36,12 +36,12 @@ pub struct Output {
 }
 
 impl Output {
-    pub fn failed(reason: impl std::fmt::Display) -> Self {
+    pub(crate) fn failed(reason: impl std::fmt::Display) -> Self {
         Self { err: format!("{reason}\n"), ..Self::default() }
     }
 
     /// Runs a command to its end.
-    pub fn of(command: &mut Command, input: Option<Input>) -> Self {
+    pub(crate) fn of(command: &mut Command, input: Option<Input>) -> Self {
         command.stdin(if input.is_some() { Stdio::piped() } else { Stdio::null() });
         let mut run = || {
             let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
@@ -74,7 +74,7 @@ impl Output {
     }
 
     /// Appends the result of the next command.
-    pub fn then(self, next: impl FnOnce() -> Self) -> Self {
+    pub(crate) fn then(self, next: impl FnOnce() -> Self) -> Self {
         if !self.is_ok {
             return self;
         }
@@ -83,7 +83,7 @@ impl Output {
     }
 
     /// The standard output, or the errors as one line.
-    pub fn into_result(self) -> Result<String, Failure> {
+    pub(crate) fn into_result(self) -> Result<String, Failure> {
         match self.is_ok {
             true => Ok(self.out),
             false => Err(Failure::failed(self.err.trim().lines().collect::<Vec<_>>().join("; "))),
@@ -92,12 +92,12 @@ impl Output {
 }
 
 impl Home {
-    pub fn needs_ssh(&self, host: &str) -> bool {
+    pub(crate) fn needs_ssh(&self, host: &str) -> bool {
         !is_local(host) && !self.this_machine.iter().any(|own| own == host)
     }
 
     /// The command that runs `words` on `host`, with this installation's variables.
-    pub fn command(&self, host: &str, words: &[String], terminal: Terminal) -> Command {
+    pub(crate) fn command(&self, host: &str, words: &[String], terminal: Terminal) -> Command {
         let mut variables = vec![("METASTORE_HOME", self.path.display().to_string())];
         variables
             .extend(self.named_directory.iter().map(|it| ("METASTORE_SECURE_DIR", it.display().to_string())));
@@ -124,13 +124,13 @@ impl Home {
     }
 
     /// Runs `words` on `host` to their end.
-    pub fn run(&self, host: &str, words: &[String], input: Option<Input>) -> Output {
+    pub(crate) fn run(&self, host: &str, words: &[String], input: Option<Input>) -> Output {
         let terminal = if input.is_some() { Terminal::Piped } else { Terminal::NoInput };
         Output::of(&mut self.command(host, words, terminal), input)
     }
 
     /// The words that run `process.sh`.
-    pub fn process_sh(&self, arguments: &[&str]) -> Vec<String> {
+    pub(crate) fn process_sh(&self, arguments: &[&str]) -> Vec<String> {
         [self.file("bin/process.sh")]
             .into_iter()
             .chain(arguments.iter().map(|&word| word.to_owned()))
@@ -139,7 +139,7 @@ impl Home {
 
     /// The words that run the text `script`. With the config directory of a systemd installation, they run as root, and
     /// use `sudo` unless the user is root already.
-    pub fn script(&self, script: &str, arguments: &[&str], systemd: Option<&str>) -> Vec<String> {
+    pub(crate) fn script(&self, script: &str, arguments: &[&str], systemd: Option<&str>) -> Vec<String> {
         let home = format!("METASTORE_HOME={}", self.path.display());
         let units = format!("METASTORE_UNITS={}", systemd.unwrap_or_default());
         let sudo = ["sh", "-c", r#"[ "$(id -u)" = 0 ] || set -- sudo -n "$@"; exec "$@""#, "sh"];
@@ -156,7 +156,7 @@ impl Home {
 }
 
 /// Quotes a word for the login shell of another host.
-pub fn quote(word: &str) -> String {
+pub(crate) fn quote(word: &str) -> String {
     let escape = |char: char| match char {
         '\n' => "'\n'".to_owned(),
         _ if char.is_ascii_alphanumeric() || "_-./:=,@+".contains(char) => char.to_string(),
@@ -167,7 +167,7 @@ pub fn quote(word: &str) -> String {
 }
 
 /// Applies `work` to all items at once, and returns the results in order.
-pub fn in_parallel<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
+pub(crate) fn in_parallel<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
     std::thread::scope(|scope| {
         let threads: Vec<_> = items.iter().map(|item| scope.spawn(|| work(item))).collect();
         threads.into_iter().map(|thread| thread.join().expect("the work does not panic")).collect()
@@ -180,17 +180,17 @@ fn is_ipv4(host: &str) -> bool {
 }
 
 /// Whether `host` is a loopback address.
-pub fn is_local(host: &str) -> bool {
+pub(crate) fn is_local(host: &str) -> bool {
     host.eq_ignore_ascii_case("localhost") || host == "[::1]" || (host.starts_with("127.") && is_ipv4(host))
 }
 
 /// The form in which hosts are compared and advertised.
-pub fn same_host(host: &str) -> String {
+pub(crate) fn same_host(host: &str) -> String {
     if host.eq_ignore_ascii_case("localhost") { "127.0.0.1".to_owned() } else { host.to_lowercase() }
 }
 
 /// The address on which the processes of `host` listen: the one by which this machine knows it.
-pub fn address_of(host: &str) -> Result<String, String> {
+pub(crate) fn address_of(host: &str) -> Result<String, String> {
     if is_local(host) || is_ipv4(host) || host.starts_with('[') {
         return Ok(same_host(host));
     }

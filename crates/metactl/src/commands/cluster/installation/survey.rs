@@ -14,7 +14,7 @@ const SCRIPT: &str = include_str!("survey.sh");
 
 /// Where the address of a record comes from, in ascending order of trust.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Source {
+pub(crate) enum Source {
     None,
     Log,
     Directory,
@@ -23,7 +23,7 @@ pub enum Source {
 
 /// The state in a process's data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Data {
+pub(crate) enum Data {
     Absent,
     Empty,
     /// Tells two directories of one name apart.
@@ -32,7 +32,7 @@ pub enum Data {
 
 /// A process that is running.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Running {
+pub(crate) struct Running {
     /// Its start time and process id, which a restart changes.
     pub instance: (u64, u64),
     /// False if the binary on the disk was replaced after its start.
@@ -43,7 +43,7 @@ pub struct Running {
 
 /// A process that runs on a host, or has its data there.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Record {
+pub(crate) struct Record {
     pub name: String,
     pub kind: Kind,
     /// The address on which it listens or last listened. Empty if that is unknown.
@@ -57,7 +57,7 @@ pub struct Record {
 }
 
 impl Record {
-    pub fn new(name: &str, kind: Kind) -> Self {
+    pub(crate) fn new(name: &str, kind: Kind) -> Self {
         let (host, port, node_port, running) = Default::default();
         Self {
             name: name.to_owned(),
@@ -72,7 +72,7 @@ impl Record {
     }
 
     /// Sets the address from `HOST:PORT`, unless a more trusted source has.
-    pub fn locate(&mut self, address: &str, source: Source) {
+    pub(crate) fn locate(&mut self, address: &str, source: Source) {
         let split =
             address.rsplit_once(':').and_then(|(host, port)| Some((host.to_owned(), port.parse().ok()?)));
         if let Some((host, port)) = split.filter(|_| source >= self.source) {
@@ -96,7 +96,7 @@ fn setting<'a>(words: &'a str, key: &str) -> &'a str {
 
 /// A reading of a host's wall clock.
 #[derive(Debug, Clone, Copy)]
-pub struct Clock {
+pub(crate) struct Clock {
     reading_ms: u64,
     /// The monotonic clock of this machine when the reading had arrived.
     arrived_ms: u64,
@@ -104,14 +104,14 @@ pub struct Clock {
 
 impl Clock {
     /// Returns what the host's clock shows now, in Unix milliseconds. The result may be a few seconds behind.
-    pub fn now_ms(self) -> u64 {
+    pub(crate) fn now_ms(self) -> u64 {
         self.reading_ms.saturating_add(monotonic_ms() - self.arrived_ms)
     }
 }
 
 /// What one host has.
 #[derive(Debug, Clone, Default)]
-pub struct Host {
+pub(crate) struct Host {
     /// Ordered by role and number.
     pub records: Vec<Record>,
     pub is_installed: bool,
@@ -213,7 +213,7 @@ impl Host {
 }
 
 /// Returns the version in the output of `metastored --version`, or in a [`Host::binary`].
-pub fn version_in(printed: &str) -> &str {
+pub(crate) fn version_in(printed: &str) -> &str {
     printed.split([' ', ',', '\n']).nth(1).unwrap_or_default()
 }
 
@@ -238,7 +238,7 @@ fn running(text: &str, endpoints: &str) -> Option<Running> {
 
 /// The hosts that have been read, by [`same_host`].
 #[derive(Debug, Clone, Default)]
-pub struct Survey {
+pub(crate) struct Survey {
     /// The directory of the units' configs, if systemd runs the processes.
     pub systemd: Option<String>,
     pub hosts: BTreeMap<String, Result<Host, String>>,
@@ -249,17 +249,17 @@ pub struct Survey {
 }
 
 impl Survey {
-    pub fn new(systemd: Option<String>) -> Self {
+    pub(crate) fn new(systemd: Option<String>) -> Self {
         Self { systemd, ..Self::default() }
     }
 
     /// Also accepts a host that has an invalid config, or configs without a program.
-    pub fn lenient(self) -> Self {
+    pub(crate) fn lenient(self) -> Self {
         Self { is_lenient: true, ..self }
     }
 
     /// Reads those of `hosts` that have not been read yet, all at once.
-    pub fn add<'a>(&mut self, home: &Home, hosts: impl IntoIterator<Item = &'a str>) {
+    pub(crate) fn add<'a>(&mut self, home: &Home, hosts: impl IntoIterator<Item = &'a str>) {
         let new: BTreeMap<_, _> = hosts.into_iter().map(|host| (same_host(host), host)).collect();
         let new: Vec<_> = new.into_iter().filter(|(key, _)| !self.hosts.contains_key(key)).collect();
         let words = home.script(SCRIPT, &[], self.systemd.as_deref());
@@ -289,49 +289,49 @@ impl Survey {
     }
 
     /// Reads a host again.
-    pub fn refresh(&mut self, home: &Home, host: &str) {
+    pub(crate) fn refresh(&mut self, home: &Home, host: &str) {
         self.hosts.remove(&same_host(host));
         self.add(home, [host]);
     }
 
     /// `None` unless the host could be read.
-    pub fn host(&self, host: &str) -> Option<&Host> {
+    pub(crate) fn host(&self, host: &str) -> Option<&Host> {
         self.hosts.get(&same_host(host))?.as_ref().ok()
     }
 
     /// Why the host could not be read.
-    pub fn error(&self, host: &str) -> Option<&str> {
+    pub(crate) fn error(&self, host: &str) -> Option<&str> {
         self.hosts.get(&same_host(host))?.as_ref().err().map(String::as_str)
     }
 
     /// The address to which the host's name resolves.
-    pub fn address(&self, host: &str) -> &str {
+    pub(crate) fn address(&self, host: &str) -> &str {
         self.addresses.get(&same_host(host)).map_or("", String::as_str)
     }
 
-    pub fn records(&self, host: &str) -> &[Record] {
+    pub(crate) fn records(&self, host: &str) -> &[Record] {
         self.host(host).map_or(&[], |host| &host.records)
     }
 
     /// Each record of every host that could be read, with its host.
-    pub fn all_records(&self) -> impl Iterator<Item = (&str, &Record)> {
+    pub(crate) fn all_records(&self) -> impl Iterator<Item = (&str, &Record)> {
         self.hosts
             .keys()
             .flat_map(|host| self.records(host).iter().map(move |record| (host.as_str(), record)))
     }
 
     /// The record of the process's name on its host.
-    pub fn record(&self, process: &Process) -> Option<&Record> {
+    pub(crate) fn record(&self, process: &Process) -> Option<&Record> {
         self.records(&process.host).iter().find(|record| record.name == process.name)
     }
 
     /// The text of the process's config file, if its host has a valid one with the process's name.
-    pub fn config_file(&self, process: &Process) -> Option<&str> {
+    pub(crate) fn config_file(&self, process: &Process) -> Option<&str> {
         self.record(process)?;
         self.host(&process.host)?.files.get(&process.kind).map(String::as_str)
     }
 
-    pub fn running(&self, process: &Process) -> Option<&Running> {
+    pub(crate) fn running(&self, process: &Process) -> Option<&Running> {
         self.record(process)?.running.as_ref()
     }
 }

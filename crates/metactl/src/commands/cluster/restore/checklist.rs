@@ -20,7 +20,7 @@ use crate::show::one_line;
 const MAX_NAMES: usize = 8;
 
 /// Where the state of the new cluster comes from: a backup, or a replica that has survived.
-pub struct Origin<'a> {
+pub(crate) struct Origin<'a> {
     /// What the list calls it.
     pub name: &'static str,
     /// The id and the revision of the old cluster.
@@ -39,7 +39,7 @@ pub struct Origin<'a> {
 
 /// What the restored store says about itself.
 #[derive(Default)]
-pub struct Findings {
+pub(crate) struct Findings {
     pub is_frozen: bool,
     /// The nodes whose configs name no Flink.
     pub without_flink: Vec<String>,
@@ -61,11 +61,11 @@ pub struct Findings {
 
 impl Findings {
     /// True if no node of the old cluster can still be running.
-    pub fn has_stopped_all_nodes(&self) -> bool {
+    pub(crate) fn has_stopped_all_nodes(&self) -> bool {
         self.absent_hosts.is_empty() && self.unlisted.is_empty()
     }
 
-    pub async fn read(
+    pub(crate) async fn read(
         globals: &Globals,
         directory: &Path,
         listed: &[Process],
@@ -113,7 +113,7 @@ fn is_same(process: &Process, name: &str, address: Option<&str>) -> bool {
 }
 
 /// Returns one line for each thing to check, the most urgent first.
-pub fn items(origin: &Origin<'_>, restored: &Restored, found: &Findings) -> Vec<String> {
+pub(crate) fn items(origin: &Origin<'_>, restored: &Restored, found: &Findings) -> Vec<String> {
     let source = origin.name;
     let once_unfrozen = if found.is_frozen { " after you unfreeze" } else { "" };
     let mut items = Vec::new();
@@ -190,7 +190,7 @@ pub fn items(origin: &Origin<'_>, restored: &Restored, found: &Findings) -> Vec<
 }
 
 /// Names the users' certificates that a restored cluster accepts. Revocations are in the cluster directory, and in no backup.
-pub fn revived_certificates(users: &[String]) -> Option<String> {
+pub(crate) fn revived_certificates(users: &[String]) -> Option<String> {
     (!users.is_empty()).then(|| {
         format!(
             "the certificates of {} are valid: if you revoked one after this copy of the cluster directory was made, run \
@@ -201,7 +201,7 @@ pub fn revived_certificates(users: &[String]) -> Option<String> {
 }
 
 /// Joins the first names, and counts the others.
-pub fn enumerate(names: &[&String]) -> String {
+pub(crate) fn enumerate(names: &[&String]) -> String {
     let shown: Vec<_> = names.iter().take(MAX_NAMES).map(|name| name.as_str()).collect();
     match names.len() - shown.len() {
         0 => shown.join(", "),

@@ -14,16 +14,16 @@ use crate::commands::cluster::site::{Script, warn};
 use crate::exit::{CONFLICT, Failure};
 
 /// The hosts that take part, as the installer has last read them.
-pub struct Hosts<'a>(pub &'a Installer<'a>);
+pub(crate) struct Hosts<'a>(pub &'a Installer<'a>);
 
 impl<'a> Hosts<'a> {
     /// The printed config of a process, if its host has one.
-    pub fn config(&self, process: &Process) -> Option<&'a str> {
+    pub(crate) fn config(&self, process: &Process) -> Option<&'a str> {
         self.0.survey.host(&process.host)?.configs.get(&process.kind).map(String::as_str)
     }
 
     /// The `data-dir` or the `work-dir`, and the `wal-dir` or an empty string.
-    pub fn directories(&self, process: &Process) -> Result<[&'a str; 2], Failure> {
+    pub(crate) fn directories(&self, process: &Process) -> Result<[&'a str; 2], Failure> {
         let printed = self.config(process).unwrap_or_default();
         let key = if process.kind == Kind::Replica { "data-dir" } else { "work-dir" };
         let [data, wal] = [key, "wal-dir"].map(|key| config::value(printed, key));
@@ -37,7 +37,7 @@ impl<'a> Hosts<'a> {
         Err(Failure::new(CONFLICT, text))
     }
 
-    pub fn operate(
+    pub(crate) fn operate(
         &self,
         process: &Process,
         arguments: &[&str],
@@ -57,7 +57,7 @@ impl<'a> Hosts<'a> {
 
     /// Fails if a process that no unit runs has the port of a listed one, because it could not be stopped. A host
     /// connects, because a firewall may close the port to this machine.
-    pub fn check_ports(&self, listed: &[Process]) -> Result<(), Failure> {
+    pub(crate) fn check_ports(&self, listed: &[Process]) -> Result<(), Failure> {
         let check = |process: &&Process| {
             let nearest = self
                 .0
@@ -82,7 +82,7 @@ impl<'a> Hosts<'a> {
     }
 
     /// Checks the members in each replica's config, unless its host has none yet.
-    pub fn check_members(&self, listed: &[Process]) -> Result<(), Failure> {
+    pub(crate) fn check_members(&self, listed: &[Process]) -> Result<(), Failure> {
         for replica in self.replicas() {
             if let Some(printed) = self.config(replica) {
                 check_members(replica, printed, listed)?;
@@ -91,12 +91,12 @@ impl<'a> Hosts<'a> {
         Ok(())
     }
 
-    pub fn replicas(&self) -> Vec<&'a Process> {
+    pub(crate) fn replicas(&self) -> Vec<&'a Process> {
         self.0.processes.iter().filter(|process| process.kind == Kind::Replica).collect()
     }
 
     /// The processes that run or have data. Fails if a host has no space to keep that data.
-    pub fn in_use(&self) -> Result<Vec<&'a Process>, Failure> {
+    pub(crate) fn in_use(&self) -> Result<Vec<&'a Process>, Failure> {
         let configured: Vec<_> = self.0.processes.iter().filter(|it| self.config(it).is_some()).collect();
         let is_used = |process: &&Process| -> Result<bool, Failure> {
             let [data, wal] = self.directories(process)?;
@@ -113,7 +113,7 @@ impl<'a> Hosts<'a> {
     }
 
     /// The holders that have not received the backup of this id.
-    pub fn lacking_backup(&self, seeds: Seeds<'a>, id: &str) -> Result<Vec<&'a Process>, Failure> {
+    pub(crate) fn lacking_backup(&self, seeds: Seeds<'a>, id: &str) -> Result<Vec<&'a Process>, Failure> {
         let mut lacking = Vec::new();
         for holder in seeds.holders() {
             if self.operate(holder, &["has_backup", self.directories(holder)?[0], id], None)?.is_empty() {
@@ -125,7 +125,7 @@ impl<'a> Hosts<'a> {
 
     /// Sends the backup to `holders`, which verify it. With `rehearses`, a replica's host also restores it to a scratch
     /// directory, which shows that its release can read the snapshot.
-    pub fn send(
+    pub(crate) fn send(
         &self,
         holders: &[&Process],
         backup: &Reader,
@@ -147,7 +147,7 @@ impl<'a> Hosts<'a> {
     }
 
     /// Stops every process and its jobs. The replicas are last, because the others write to the store as they stop.
-    pub fn stop(&self) -> Result<(), Failure> {
+    pub(crate) fn stop(&self) -> Result<(), Failure> {
         let (replicas, others): (Vec<_>, Vec<_>) =
             self.0.processes.iter().partition(|it| it.kind == Kind::Replica);
         [others, replicas].iter().try_for_each(|processes| {
@@ -158,7 +158,11 @@ impl<'a> Hosts<'a> {
     }
 
     /// Moves the data of stopped processes aside, and returns the directories that have it, by host.
-    pub fn set_aside(&self, all: &[&Process], stamp: &str) -> Result<BTreeMap<String, Vec<String>>, Failure> {
+    pub(crate) fn set_aside(
+        &self,
+        all: &[&Process],
+        stamp: &str,
+    ) -> Result<BTreeMap<String, Vec<String>>, Failure> {
         let kept = Mutex::new(BTreeMap::new());
         let set_aside = |host: &&str| -> Result<(), Failure> {
             let mut directories = Vec::new();
@@ -178,7 +182,7 @@ impl<'a> Hosts<'a> {
     }
 
     /// Sets all data aside, and restores the backup that the seeds' hosts have received.
-    pub fn replace_data(&self, seeds: Seeds, journal: &Journal) -> Result<Restored, Failure> {
+    pub(crate) fn replace_data(&self, seeds: Seeds, journal: &Journal) -> Result<Restored, Failure> {
         let kept = self.set_aside(&Vec::from_iter(self.0.processes), &journal.stamp())?;
         let decisions = Mutex::new(Vec::new());
         self.each("restore the packages on", seeds.node.as_slice(), |node| {
@@ -201,7 +205,7 @@ impl<'a> Hosts<'a> {
     }
 
     /// Deletes the received backup, or the salvaged snapshot. An earlier attempt may have chosen other holders, so it covers all that could be one.
-    pub fn forget_backup(&self) {
+    pub(crate) fn forget_backup(&self) {
         let holders: Vec<_> =
             self.0.processes.iter().filter(|it| it.kind == Kind::Replica || it.runs_jobs()).collect();
         in_parallel(&holders, |holder| {

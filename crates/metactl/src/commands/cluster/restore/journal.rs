@@ -19,7 +19,7 @@ const VERSION: u32 = 1;
 /// What a restore decided at its start, and must not decide again when it continues.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub struct Journal {
+pub(crate) struct Journal {
     v: u32,
     /// The path or URL that the user gave. If it is a directory of backups, it may have a newer one by now.
     argument: PathBuf,
@@ -36,7 +36,7 @@ pub struct Journal {
 /// The backup that is restored.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub struct Chosen {
+pub(crate) struct Chosen {
     pub location: PathBuf,
     pub created_ms: u64,
     /// In hexadecimal.
@@ -48,7 +48,7 @@ pub struct Chosen {
 
 /// The result of replacing the data.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Restored {
+pub(crate) struct Restored {
     /// The replica that has the store. The others are empty.
     pub replica: String,
     /// The hosts that took part.
@@ -60,12 +60,12 @@ pub struct Restored {
 }
 
 /// The suffix of the directories with the replaced data, such as `20260131T130000Z`.
-pub fn stamp(began_ms: u64) -> String {
+pub(crate) fn stamp(began_ms: u64) -> String {
     show::time(began_ms).replace(['-', ':'], "")
 }
 
 impl Chosen {
-    pub fn of(backup: &Reader) -> Self {
+    pub(crate) fn of(backup: &Reader) -> Self {
         let index = &backup.index;
         Self {
             location: backup.location.to_string().into(),
@@ -77,19 +77,19 @@ impl Chosen {
     }
 
     /// Identifies the backup, wherever it is stored.
-    pub fn id(&self) -> String {
+    pub(crate) fn id(&self) -> String {
         format!("{}-{}-{}", self.cluster_id, self.revision, self.created_ms)
     }
 }
 
 impl Journal {
-    pub fn new(argument: PathBuf, backup: Chosen, first_revision: Revision) -> Self {
+    pub(crate) fn new(argument: PathBuf, backup: Chosen, first_revision: Revision) -> Self {
         let (began_ms, new_configs) = (show::now_ms(), BTreeSet::new());
         Self { v: VERSION, argument, backup, began_ms, first_revision, new_configs, restored: None }
     }
 
     /// Returns the unfinished restore, if there is one. Fails if `argument` asks for another backup.
-    pub fn resume(directory: &Path, argument: &Path) -> Result<Option<Self>, Failure> {
+    pub(crate) fn resume(directory: &Path, argument: &Path) -> Result<Option<Self>, Failure> {
         let path = directory.join(RESTORE_FILE);
         match std::fs::read(&path) {
             Ok(bytes) => Self::parse(&bytes, argument).map(Some).map_err(|reason| {
@@ -113,18 +113,18 @@ impl Journal {
     }
 
     /// Takes the stamp of an abandoned restore, if there is one, so that the result names the data that it has set aside.
-    pub fn succeed(&mut self, directory: &Path) {
+    pub(crate) fn succeed(&mut self, directory: &Path) {
         let bytes = std::fs::read(directory.join(RESTORE_FILE)).unwrap_or_default();
         if let Ok(abandoned) = serde_json::from_slice::<Self>(&bytes) {
             self.began_ms = abandoned.began_ms;
         }
     }
 
-    pub fn stamp(&self) -> String {
+    pub(crate) fn stamp(&self) -> String {
         stamp(self.began_ms)
     }
 
-    pub fn origin(&self) -> Origin<'_> {
+    pub(crate) fn origin(&self) -> Origin<'_> {
         Origin {
             name: "backup",
             cluster_id: &self.backup.cluster_id,
@@ -144,13 +144,13 @@ impl Journal {
         }
     }
 
-    pub fn write(&self, directory: &Path) -> Result<(), Failure> {
+    pub(crate) fn write(&self, directory: &Path) -> Result<(), Failure> {
         let path = directory.join(RESTORE_FILE);
         let text = serde_json::to_string_pretty(self).map_err(|error| Failure::of_file(&path, error))?;
         replace_file(&path, &(text + "\n"))
     }
 
-    pub fn remove(directory: &Path) -> Result<(), Failure> {
+    pub(crate) fn remove(directory: &Path) -> Result<(), Failure> {
         let path = directory.join(RESTORE_FILE);
         std::fs::remove_file(&path).map_err(|error| Failure::of_file(&path, error))
     }

@@ -39,7 +39,7 @@ use serde_json::json;
 pub(super) use self::checklist::revived_certificates;
 use self::hosts::Hosts;
 use self::journal::{Chosen, Journal, Restored};
-pub use self::recover::Recover;
+pub(crate) use self::recover::Recover;
 use self::rules::Seeds;
 use self::started::Started;
 use super::change::IntentFile;
@@ -67,7 +67,7 @@ const CONTINUE: &str = "run the same command again to continue";
 /// The flags of `cluster restore`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Restore {
+pub(crate) struct Restore {
     #[command(flatten)]
     source: Source,
     /// Stop the cluster and all its jobs, and replace its data. Empty hosts do not need it.
@@ -104,7 +104,7 @@ pub struct Restore {
 }
 
 impl Restore {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let site = Site::open(&self.site, true)?;
         let directory = site.cluster_directory()?;
         let listed = members::listed(directory)?;

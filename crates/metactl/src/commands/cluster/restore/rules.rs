@@ -16,7 +16,7 @@ use crate::exit::{CONFLICT, Failure};
 use crate::show::one_line;
 
 /// Fails if the user has named a cluster that has none of the listed processes. The restore would stop another one.
-pub fn check_named(globals: &Globals, listed: &[Process], directory: &Path) -> Result<(), Failure> {
+pub(crate) fn check_named(globals: &Globals, listed: &[Process], directory: &Path) -> Result<(), Failure> {
     let mut named =
         globals.endpoints.iter().chain(&globals.dispatchers).map(|url| without_scheme(url)).peekable();
     let Some(first) = named.peek().copied() else { return Ok(()) };
@@ -31,7 +31,7 @@ pub fn check_named(globals: &Globals, listed: &[Process], directory: &Path) -> R
 }
 
 /// Returns the processes on the hosts that take part. `without` has the hosts that the operator declares dead.
-pub fn participants(
+pub(crate) fn participants(
     listed: &[Process],
     survey: &Survey,
     without: &[String],
@@ -78,7 +78,7 @@ pub fn participants(
 
 /// The processes that get the backup. The others copy from them after they start.
 #[derive(Clone, Copy)]
-pub struct Seeds<'a> {
+pub(crate) struct Seeds<'a> {
     pub replica: &'a Process,
     /// `None` if the cluster runs no jobs.
     pub node: Option<&'a Process>,
@@ -86,7 +86,7 @@ pub struct Seeds<'a> {
 
 impl<'a> Seeds<'a> {
     /// Prefers a replica and a node on one host, so that the backup is sent once.
-    pub fn choose(processes: &'a [Process]) -> Result<Self, Failure> {
+    pub(crate) fn choose(processes: &'a [Process]) -> Result<Self, Failure> {
         let nodes = || processes.iter().filter(|process| process.runs_jobs());
         let beside = |replica: &Process| nodes().find(|node| node.host == replica.host);
         let replicas = processes.iter().filter(|process| process.kind == Kind::Replica);
@@ -96,17 +96,17 @@ impl<'a> Seeds<'a> {
     }
 
     /// The process beside whose data the host of `process` keeps the backup.
-    pub fn holder(self, process: &'a Process) -> &'a Process {
+    pub(crate) fn holder(self, process: &'a Process) -> &'a Process {
         if process.host == self.replica.host { self.replica } else { process }
     }
 
-    pub fn holders(self) -> Vec<&'a Process> {
+    pub(crate) fn holders(self) -> Vec<&'a Process> {
         [self.replica].into_iter().chain(self.node.filter(|node| node.host != self.replica.host)).collect()
     }
 }
 
 /// Fails if the cluster is known to have had only other ids than the backup's.
-pub fn check_origin(history: &History, backup: &Chosen) -> Result<(), Failure> {
+pub(crate) fn check_origin(history: &History, backup: &Chosen) -> Result<(), Failure> {
     if history.cluster_ids.is_empty() || history.cluster_ids.contains(&backup.cluster_id) {
         return Ok(());
     }
@@ -123,13 +123,13 @@ pub fn check_origin(history: &History, backup: &Chosen) -> Result<(), Failure> {
 
 /// The revision at which the restored cluster begins. Adding `gap` to the backup's revision would not do: a second
 /// restore of that backup would repeat the revisions of the first, and with them its fencing tokens.
-pub fn first_revision(history: &History, backup: &Chosen, gap: Revision) -> Result<Revision, Failure> {
+pub(crate) fn first_revision(history: &History, backup: &Chosen, gap: Revision) -> Result<Revision, Failure> {
     let first = history.revision.max(backup.revision).checked_add(gap);
     first.ok_or_else(|| Failure::usage(format!("--bump-revision {gap} exceeds the range of revisions")))
 }
 
 /// Fails unless the printed config of `replica` names exactly the listed replicas, which become the members.
-pub fn check_members(replica: &Process, printed: &str, listed: &[Process]) -> Result<(), Failure> {
+pub(crate) fn check_members(replica: &Process, printed: &str, listed: &[Process]) -> Result<(), Failure> {
     let initial: Vec<String> =
         serde_json::from_str(config::value(printed, "cluster.initial")).unwrap_or_default();
     let named: BTreeSet<_> =
@@ -148,7 +148,7 @@ pub fn check_members(replica: &Process, printed: &str, listed: &[Process]) -> Re
 }
 
 /// Says why new nodes would not find the state of the Flink applications. `given` is `--flink-state-dir`.
-pub fn flink_objection(history: &History, given: Option<&str>) -> Option<String> {
+pub(crate) fn flink_objection(history: &History, given: Option<&str>) -> Option<String> {
     let before = history.flink_state_dir.as_deref().filter(|before| Some(*before) != given)?;
     Some(match given {
         Some(given) => {

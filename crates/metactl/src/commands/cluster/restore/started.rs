@@ -20,14 +20,14 @@ use crate::show;
 const FROZEN: &str = "the cluster is frozen, and runs no job until: metactl cluster unfreeze";
 
 /// The new cluster.
-pub struct Started {
+pub(crate) struct Started {
     cluster_id: u64,
     found: Findings,
 }
 
 impl Started {
     /// Starts the restored replica, then the other replicas, then the rest. `listed` has all processes of the directory.
-    pub async fn start(
+    pub(crate) async fn start(
         installer: &Installer<'_>,
         administrator: &Globals,
         listed: &[Process],
@@ -75,7 +75,7 @@ impl Started {
     }
 
     /// `source` is the field of the JSON result that names the origin.
-    pub fn print(
+    pub(crate) fn print(
         &self,
         globals: &Globals,
         directory: &Path,

@@ -19,7 +19,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(200);
 
 /// Connects only to `replicas`, and does not wait long for them.
-pub fn through(administrator: &Globals, replicas: &[&Process]) -> Globals {
+pub(crate) fn through(administrator: &Globals, replicas: &[&Process]) -> Globals {
     let endpoints =
         replicas.iter().map(|replica| administrator.member_endpoint(&replica.address())).collect();
     Globals { endpoints, command_timeout: REQUEST_TIMEOUT, ..administrator.clone() }
@@ -27,7 +27,7 @@ pub fn through(administrator: &Globals, replicas: &[&Process]) -> Globals {
 
 /// Adds the id and the revision of each running replica to `history`. Fails if a node is registered that the restore
 /// would not stop.
-pub async fn observe(
+pub(crate) async fn observe(
     administrator: &Globals,
     listed: &[Process],
     survey: &Survey,
@@ -65,7 +65,7 @@ pub async fn observe(
 }
 
 /// Waits until `replicas` are voters of the cluster of `seed`, and returns that cluster's id.
-pub async fn await_voters(
+pub(crate) async fn await_voters(
     administrator: &Globals,
     seed: &Process,
     replicas: &[&Process],

@@ -11,7 +11,7 @@ use crate::commands::cluster::setup::{Kind, Process};
 use crate::commands::cluster::{push, site::Site};
 use crate::{cli::Globals, exit::Failure};
 
-pub fn start(script: &mut Script, arguments: &[&str]) -> Result<(), Failure> {
+pub(crate) fn start(script: &mut Script, arguments: &[&str]) -> Result<(), Failure> {
     if arguments == ["--push"] {
         return push(&script.home);
     }
@@ -58,7 +58,7 @@ pub fn start(script: &mut Script, arguments: &[&str]) -> Result<(), Failure> {
 }
 
 /// Fails if a host would reject a certificate that the start of `entries` installs.
-pub fn check_certificates(
+pub(crate) fn check_certificates(
     home: &Home,
     layout: &Layout,
     entries: &[Entry],
@@ -70,7 +70,7 @@ pub fn check_certificates(
 }
 
 /// Starts a process, unless its name is a guess.
-pub fn start_entry(home: &Home, entry: &Entry, peers: Peers, route: Route) -> Output {
+pub(crate) fn start_entry(home: &Home, entry: &Entry, peers: Peers, route: Route) -> Output {
     entry.problem.as_ref().map_or_else(|| home.start(&entry.process, peers, route), Output::failed)
 }
 
@@ -129,7 +129,7 @@ fn warn(layout: &Layout, survey: &Survey) {
     }
 }
 
-pub fn stop(script: &mut Script) -> Result<(), Failure> {
+pub(crate) fn stop(script: &mut Script) -> Result<(), Failure> {
     let mut listed = read_layout(&script.home)?;
     // A secured cluster lists only the nodes that it uses.
     let uses_jobmasters = listed.is_secured || listed.has_separate_jobmasters(&script.home)?;
@@ -158,6 +158,6 @@ pub fn stop(script: &mut Script) -> Result<(), Failure> {
     Ok(())
 }
 
-pub fn stop_entry(home: &Home, Entry { process: Process { host, name, .. }, .. }: &Entry) -> Output {
+pub(crate) fn stop_entry(home: &Home, Entry { process: Process { host, name, .. }, .. }: &Entry) -> Output {
     home.stop(host, name)
 }

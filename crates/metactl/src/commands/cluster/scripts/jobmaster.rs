@@ -20,7 +20,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The host and the port on the command line. `None` is this machine.
 type Target<'a> = Option<(&'a str, Option<u16>)>;
 
-pub fn run(script: &mut Script, verb: &str, target: Option<&str>) -> Result<(), Failure> {
+pub(crate) fn run(script: &mut Script, verb: &str, target: Option<&str>) -> Result<(), Failure> {
     let target = target.filter(|text| !text.is_empty()).map(lists::split_address);
     let target = target.transpose().map_err(Failure::usage)?;
     let listed = Layout::read(&script.home)?;

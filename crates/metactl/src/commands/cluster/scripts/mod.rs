@@ -14,7 +14,7 @@ use super::installation::{Entry, Home, Output, absolute_path, in_parallel, varia
 use crate::exit::{Failure, OK};
 
 /// Runs a script and returns its exit code, if that is what the command line asks for.
-pub fn run_if_requested(args: &[OsString]) -> Option<u8> {
+pub(crate) fn run_if_requested(args: &[OsString]) -> Option<u8> {
     let args: Vec<_> = args.iter().map(|word| word.to_string_lossy()).collect();
     let args: Vec<&str> = args.iter().map(AsRef::as_ref).collect();
     let [_, "--script", name, ref arguments @ ..] = args[..] else { return None };

@@ -19,14 +19,19 @@ use crate::exit::Failure;
 
 /// What a restore leaves to do.
 #[derive(Default)]
-pub struct Restored {
+pub(crate) struct Restored {
     pub is_frozen: bool,
     /// What the operator must do after the start.
     pub remaining_steps: Vec<String>,
 }
 
 /// Restores, and starts the restored replica.
-pub fn run(script: &mut Script, layout: &Layout, peers: Peers, backup: &str) -> Result<Restored, Failure> {
+pub(crate) fn run(
+    script: &mut Script,
+    layout: &Layout,
+    peers: Peers,
+    backup: &str,
+) -> Result<Restored, Failure> {
     layout.entries.iter().try_for_each(check_restorable)?;
     let first = layout.of_kind(Kind::Replica).next().ok_or_else(|| Failure::usage("no replica is listed"))?;
     let server_kind = if peers.separate_jobmasters { Kind::Jobmaster } else { Kind::Dispatcher };

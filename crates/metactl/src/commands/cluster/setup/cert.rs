@@ -23,7 +23,7 @@ const EXAMPLES: &str = "Examples:
 /// The certificates of the cluster directory.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
-pub enum Cert {
+pub(crate) enum Cert {
     /// List the certificates that the trusted CAs have issued.
     List {
         #[command(flatten)]
@@ -70,7 +70,7 @@ pub enum Cert {
 
 impl Cert {
     /// Returns the name and the directory of a certificate that must not get the objects of a former user.
-    pub fn new_user(&self) -> Option<(&str, &Location)> {
+    pub(crate) fn new_user(&self) -> Option<(&str, &Location)> {
         match self {
             Self::Issue {
                 name,
@@ -83,7 +83,7 @@ impl Cert {
         }
     }
 
-    pub fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) fn run(self, globals: &Globals) -> CommandResult {
         let message = match self {
             Self::List { location } => return list(globals, &Directory::open(&location)?.1),
             Self::Issue { mut name, role, inherit, validity, location } => {
@@ -158,7 +158,7 @@ fn issue(
 
 /// The names that certificates have besides their own host's.
 #[derive(Debug, clap::Args)]
-pub struct HostNames {
+pub(crate) struct HostNames {
     /// Replace the additional DNS names and IP addresses in the dispatchers' certificates; '' removes them.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     rest_names: Option<Vec<String>>,

@@ -16,21 +16,21 @@ const STAGING: &str = ".staging";
 const COMMIT: &str = ".commit";
 
 /// A file of a change. Its mode is 0600, unless it is a certificate or a CRL.
-pub struct NewFile {
+pub(crate) struct NewFile {
     /// Relative to the cluster directory.
     pub path: String,
     pub content: String,
 }
 
 /// A cluster directory, locked against other commands.
-pub struct Directory {
+pub(crate) struct Directory {
     path: PathBuf,
     lock: File,
 }
 
 impl Directory {
     /// Creates the directory, or accepts an empty one.
-    pub fn create(location: &Location) -> Result<Self, Failure> {
+    pub(crate) fn create(location: &Location) -> Result<Self, Failure> {
         let path = location.new_path()?;
         create_private(&path).map_err(|error| Failure::of_file(&path, error))?;
         let directory = Self::lock(&path).map_err(|error| Failure::of_file(&path, error))?;
@@ -48,7 +48,7 @@ impl Directory {
     }
 
     /// Opens an existing cluster directory.
-    pub fn open(location: &Location) -> Result<(Self, State), Failure> {
+    pub(crate) fn open(location: &Location) -> Result<(Self, State), Failure> {
         let path = location.path()?;
         let opened =
             Self::lock(&path).and_then(|directory| Ok((directory, fs::read(path.join(state::FILE))?)));
@@ -78,17 +78,17 @@ impl Directory {
         Ok(directory)
     }
 
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
-    pub fn read(&self, file: &str) -> Result<String, Failure> {
+    pub(crate) fn read(&self, file: &str) -> Result<String, Failure> {
         let path = self.path.join(file);
         fs::read_to_string(&path).map_err(|error| Failure::of_file(&path, error))
     }
 
     /// Like [`Self::read`], for a file that may be missing.
-    pub fn read_if_present(&self, file: &str) -> Result<Option<String>, Failure> {
+    pub(crate) fn read_if_present(&self, file: &str) -> Result<Option<String>, Failure> {
         match self.path.join(file).try_exists() {
             Ok(false) => Ok(None),
             _ => self.read(file).map(Some),
@@ -96,7 +96,7 @@ impl Directory {
     }
 
     /// Writes `files`, which include [`state::FILE`].
-    pub fn commit(&self, files: &[NewFile]) -> Result<(), Failure> {
+    pub(crate) fn commit(&self, files: &[NewFile]) -> Result<(), Failure> {
         self.stage(files).and_then(|()| self.decide()).and_then(|()| self.complete()).map_err(|error| {
             Failure::of_file(
                 &self.path,

@@ -11,15 +11,15 @@ use super::state::{Kind, Process, State, User, UserRole};
 use crate::exit::Failure;
 
 /// The first node port of dispatchers that run jobs.
-pub const HOSTING_PORT: u16 = 8093;
+pub(crate) const HOSTING_PORT: u16 = 8093;
 /// The distance between the default ports of a host's processes of one kind.
-pub const PORT_STEP: usize = 10;
+pub(crate) const PORT_STEP: usize = 10;
 /// The config key that is true if jobs run in nodes.
-pub const SEPARATE_JOBMASTERS: &str = "jobmanager.jobmaster.single.enable";
+pub(crate) const SEPARATE_JOBMASTERS: &str = "jobmanager.jobmaster.single.enable";
 
 /// The processes to add. Each list is separated by commas.
 #[derive(Debug, Default, Args)]
-pub struct Hosts {
+pub(crate) struct Hosts {
     /// Comma-separated hosts that each run a replica, a dispatcher and a node. Of more than three, `init`
     /// puts the replicas on the first hosts, and the dispatchers on the last ones.
     #[arg(long = "hosts", value_name = "HOST", value_delimiter = ',')]
@@ -47,7 +47,7 @@ impl fmt::Display for Hosts {
 }
 
 impl Hosts {
-    pub fn push(&mut self, kind: Kind, entry: String) {
+    pub(crate) fn push(&mut self, kind: Kind, entry: String) {
         match kind {
             Kind::Replica => self.replicas.push(entry),
             Kind::Dispatcher => self.dispatchers.push(entry),
@@ -78,7 +78,7 @@ impl Hosts {
     /// Every host runs jobs. First, the cluster must keep working without any one host, which takes three replicas and
     /// two dispatchers. Then, as few dispatchers as possible share a replica's host, because the failure of that host can
     /// cost both the quorum and the promises that replace it.
-    pub fn spread(self) -> Result<Self, Failure> {
+    pub(crate) fn spread(self) -> Result<Self, Failure> {
         self.check_complete()?;
         let is_given = |entry: &&String| !text::trim(entry).is_empty();
         let hosts: Vec<_> = self.complete.iter().filter(is_given).cloned().collect();
@@ -104,7 +104,7 @@ impl Hosts {
     }
 
     /// The entries that `existing` lacks. `--hosts` stands for the roles that it has.
-    pub fn missing_from(&self, existing: &[Process]) -> Result<Self, Failure> {
+    pub(crate) fn missing_from(&self, existing: &[Process]) -> Result<Self, Failure> {
         self.check_complete()?;
         let mut missing = Self::default();
         for (kind, list) in self.by_kind() {
@@ -122,7 +122,7 @@ impl Hosts {
     }
 
     /// Returns the processes with ports that `existing` leaves free, and with none of the `used` names.
-    pub fn allocate(&self, existing: &[Process], used: &[String]) -> Result<Vec<Process>, Failure> {
+    pub(crate) fn allocate(&self, existing: &[Process], used: &[String]) -> Result<Vec<Process>, Failure> {
         let mut state = State::default();
         for process in existing {
             state.processes.push(Process { host: parse(&process.host)?.1, ..process.clone() });
@@ -131,14 +131,14 @@ impl Hosts {
         self.add_to(&mut state)
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         [&self.complete, &self.replicas, &self.dispatchers, &self.jobmasters]
             .iter()
             .all(|list| list.is_empty())
     }
 
     /// Reads the lists that `start-cluster.sh` would use.
-    pub fn from_lists(conf: &Path) -> Result<Self, Failure> {
+    pub(crate) fn from_lists(conf: &Path) -> Result<Self, Failure> {
         let lines = |name: &str| {
             let path = conf.join(name);
             let content = text::read(&path).map_err(|error| {
@@ -171,7 +171,7 @@ impl Hosts {
     }
 
     /// Adds the processes to `state` and returns them.
-    pub fn add_to(&self, state: &mut State) -> Result<Vec<Process>, Failure> {
+    pub(crate) fn add_to(&self, state: &mut State) -> Result<Vec<Process>, Failure> {
         self.check_complete()?;
         let first = state.processes.len();
         let hosting =
@@ -195,7 +195,7 @@ impl Hosts {
 }
 
 /// Splits `[NAME=]HOST[:PORT]`.
-pub fn parse(entry: &str) -> Result<(Option<&str>, String, Option<u16>), Failure> {
+pub(crate) fn parse(entry: &str) -> Result<(Option<&str>, String, Option<u16>), Failure> {
     let (name, rest) =
         entry.split_once('=').map_or((None, entry), |(name, rest)| (Some(text::trim(name)), rest));
     let invalid = |reason: &dyn std::fmt::Display| {

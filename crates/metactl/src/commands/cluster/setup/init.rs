@@ -31,7 +31,7 @@ It prints which failures of hosts the cluster will survive. Then run metactl clu
 /// The flags of `cluster init`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Init {
+pub(crate) struct Init {
     #[command(flatten)]
     hosts: Hosts,
     /// Directory of the host lists, used if no flag names a host [default: conf/ in the unpacked archive]
@@ -61,7 +61,7 @@ fn host_path(text: &str) -> Result<PathBuf, &'static str> {
 }
 
 impl Init {
-    pub fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) fn run(self, globals: &Globals) -> CommandResult {
         let hosts = match self.hosts.is_empty() {
             true => Hosts::from_lists(&self.conf.unwrap_or_else(|| home().join("conf")))?,
             false => self.hosts.spread()?,
@@ -116,7 +116,7 @@ fn table(processes: &[Process], placement: &Placement) -> std::io::Result<()> {
 
 /// The flags of `cluster add-host`.
 #[derive(Debug, Args)]
-pub struct AddHost {
+pub(crate) struct AddHost {
     #[command(flatten)]
     hosts: Hosts,
     #[command(flatten)]
@@ -126,7 +126,7 @@ pub struct AddHost {
 }
 
 impl AddHost {
-    pub fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) fn run(self, globals: &Globals) -> CommandResult {
         if self.hosts.is_empty() {
             return Err(Failure::usage(
                 "name the host with --hosts, --replicas, --dispatchers or --jobmasters",
@@ -153,7 +153,7 @@ impl AddHost {
 
 /// The flags of `cluster remove-host`.
 #[derive(Debug, Args)]
-pub struct RemoveHost {
+pub(crate) struct RemoveHost {
     /// Host whose processes to remove, or the name of one process. First stop them, and run `member remove` for a
     /// replica.
     #[arg(value_name = "HOST|NAME")]
@@ -163,7 +163,7 @@ pub struct RemoveHost {
 }
 
 impl RemoveHost {
-    pub fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) fn run(self, globals: &Globals) -> CommandResult {
         let (directory, mut issuer) = Issuer::open(&self.location)?;
         let address = hosts::parse(&self.target).ok();
         let is_meant = |process: &&Process| {

@@ -20,7 +20,7 @@ const CA_VALIDITY: Duration = Duration::from_secs(3650 * 86_400);
 
 /// The flag for the lifetime of new certificates.
 #[derive(Debug, Clone, Copy, Args)]
-pub struct Validity {
+pub(crate) struct Validity {
     /// Lifetime of the new certificates. It is capped by the expiry of the CA, which is valid for ten years.
     #[arg(long, value_name = "TIME", default_value = "365d", value_parser = lifetime)]
     valid_for: Duration,
@@ -39,7 +39,7 @@ fn lifetime(text: &str) -> Result<Duration, String> {
 }
 
 /// A change in progress. Nothing is written before [`Issuer::save`].
-pub struct Issuer {
+pub(crate) struct Issuer {
     pub state: State,
     /// The keys that encrypt secrets. A directory of an earlier release has none.
     pub secret_keys: KeyRing,
@@ -52,13 +52,13 @@ pub struct Issuer {
 
 impl Issuer {
     /// Starts a cluster that has no CA yet.
-    pub fn new(state: State) -> Self {
+    pub(crate) fn new(state: State) -> Self {
         let (secret_keys, removed_keys, authorities, files) = Default::default();
         Self { state, secret_keys, removed_keys, authorities, files }
     }
 
     /// Loads a cluster directory with the keys of its CAs.
-    pub fn open(location: &Location) -> Result<(Directory, Self), Failure> {
+    pub(crate) fn open(location: &Location) -> Result<(Directory, Self), Failure> {
         let (directory, state) = Directory::open(location)?;
         let mut issuer = Self::new(state);
         issuer.secret_keys = read_keys(&directory.path().join(KEY_FILE))?;
@@ -73,7 +73,7 @@ impl Issuer {
     }
 
     /// Generates a CA and adds it to the trusted ones.
-    pub fn add_authority(&mut self) -> Result<(), Failure> {
+    pub(crate) fn add_authority(&mut self) -> Result<(), Failure> {
         let number = self.state.trusted.last().map_or(1, |last| last + 1);
         // CRLs identify a CA by its name, so the CAs of two clusters must not share one.
         let name = format!("Metastore CA {number} {:08x}", rand::random::<u32>());
@@ -87,13 +87,13 @@ impl Issuer {
     }
 
     /// Writes the config and the first certificate of a process that is in the state.
-    pub fn add_process(&mut self, process: &Process, validity: Validity) -> Result<(), Failure> {
+    pub(crate) fn add_process(&mut self, process: &Process, validity: Validity) -> Result<(), Failure> {
         self.write(format!("processes/{}/config.toml", process.name), render::config(&self.state, process));
         self.issue(&process.name, validity)
     }
 
     /// Adds a user, or replaces a revoked one. Returns the path of the context file, or of a Flink cluster's settings.
-    pub fn add_user(&mut self, user: &User, validity: Validity) -> Result<String, Failure> {
+    pub(crate) fn add_user(&mut self, user: &User, validity: Validity) -> Result<String, Failure> {
         if self.state.is_revoked(&user.name) {
             self.state.users.retain(|other| other.name != user.name);
         }
@@ -106,7 +106,7 @@ impl Issuer {
     }
 
     /// Renews the certificate of every process and user, unless it is revoked. Returns their number.
-    pub fn renew_all(&mut self, validity: Validity) -> Result<usize, Failure> {
+    pub(crate) fn renew_all(&mut self, validity: Validity) -> Result<usize, Failure> {
         let names: Vec<_> =
             self.state.holders().filter(|name| !self.state.is_revoked(name)).cloned().collect();
         names.iter().try_for_each(|name| self.issue(name, validity))?;
@@ -114,7 +114,7 @@ impl Issuer {
     }
 
     /// Issues a new key and certificate to a process or a user.
-    pub fn issue(&mut self, name: &str, validity: Validity) -> Result<(), Failure> {
+    pub(crate) fn issue(&mut self, name: &str, validity: Validity) -> Result<(), Failure> {
         let (folder, request) = self.request(name, validity)?;
         let signer =
             self.authorities.get(&self.state.signer).filter(|(ca, _)| ca.not_after() > SystemTime::now());
@@ -167,7 +167,7 @@ impl Issuer {
     }
 
     /// Commits the change, with the current CA bundle and CRLs for every process and user, and the keys for dispatchers.
-    pub fn save(mut self, directory: &Directory) -> Result<(), Failure> {
+    pub(crate) fn save(mut self, directory: &Directory) -> Result<(), Failure> {
         let (mut bundle, mut lists) = (String::new(), String::new());
         for (number, (ca, cert)) in self.authorities.iter().filter(|(it, _)| self.state.trusted.contains(it))
         {
@@ -219,7 +219,7 @@ impl Issuer {
 }
 
 /// Reads a file with keys for secrets. A missing one has no keys.
-pub fn read_keys(path: &Path) -> Result<KeyRing, Failure> {
+pub(crate) fn read_keys(path: &Path) -> Result<KeyRing, Failure> {
     match process_kit::text::read(path) {
         Ok(text) => KeyRing::parse(&text).map_err(|error| Failure::of_file(path, error)),
         Err(_) if path.try_exists().is_ok_and(|exists| !exists) => Ok(KeyRing::default()),
@@ -227,7 +227,7 @@ pub fn read_keys(path: &Path) -> Result<KeyRing, Failure> {
     }
 }
 
-pub fn unknown_name(name: &str) -> Failure {
+pub(crate) fn unknown_name(name: &str) -> Failure {
     Failure::not_found(format!("there is no process or user {name:?}: see 'cluster cert list'"))
 }
 

@@ -13,7 +13,7 @@ const VARIABLE: &str = "METASTORE_SECURE_DIR";
 
 /// The flag that names the cluster directory.
 #[derive(Debug, Args)]
-pub struct Location {
+pub(crate) struct Location {
     /// Cluster directory. It holds the CA's key, so keep it off the servers [default: secure/ in the unpacked archive,
     /// or else ~/.local/share/metastore/cluster]
     #[arg(long, env = VARIABLE, value_parser = expand_path)]
@@ -21,22 +21,22 @@ pub struct Location {
 }
 
 impl Location {
-    pub fn at(path: &Path) -> Self {
+    pub(crate) fn at(path: &Path) -> Self {
         Self { dir: Some(path.to_owned()) }
     }
 
     /// The location for a command that has no `--dir`.
-    pub fn of_environment() -> Self {
+    pub(crate) fn of_environment() -> Self {
         Self { dir: std::env::var(VARIABLE).ok().and_then(|path| expand_path(&path).ok()) }
     }
 
     /// The directory, unless it is the default.
-    pub fn named(&self) -> Option<&Path> {
+    pub(crate) fn named(&self) -> Option<&Path> {
         self.dir.as_deref()
     }
 
     /// The path of an existing directory.
-    pub fn path(&self) -> Result<PathBuf, Failure> {
+    pub(crate) fn path(&self) -> Result<PathBuf, Failure> {
         self.resolve(|own| own.exists())
     }
 
@@ -58,7 +58,7 @@ impl Location {
 }
 
 /// Returns the unpacked archive: `METASTORE_HOME`, the archive that contains this program, or the working directory.
-pub fn home() -> PathBuf {
+pub(crate) fn home() -> PathBuf {
     let own = || Some(std::env::current_exe().ok()?.parent()?.parent()?.to_owned());
     let named = std::env::var_os("METASTORE_HOME").filter(|home| !home.is_empty());
     named
@@ -74,12 +74,12 @@ fn own() -> Option<PathBuf> {
     Some(data.join("metastore/cluster"))
 }
 
-pub fn is_directory(path: &Path) -> bool {
+pub(crate) fn is_directory(path: &Path) -> bool {
     path.join(state::FILE).exists()
 }
 
 /// Makes `directory` the user's own, unless the user has one. Without that, commands need `--dir`.
-pub fn remember(directory: &Path) {
+pub(crate) fn remember(directory: &Path) {
     if let Some(link) = own() {
         let _ = link.parent().map(std::fs::create_dir_all);
         let _ = std::os::unix::fs::symlink(directory, link);
@@ -87,7 +87,7 @@ pub fn remember(directory: &Path) {
 }
 
 /// Whether commands find `directory` without a flag.
-pub fn is_default(directory: &Path) -> bool {
+pub(crate) fn is_default(directory: &Path) -> bool {
     let found = Location::of_environment().path().ok().and_then(|path| path.canonicalize().ok());
     found.is_some() && found == directory.canonicalize().ok()
 }

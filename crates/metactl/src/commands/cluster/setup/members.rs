@@ -17,12 +17,12 @@ fn state(directory: &Path) -> Result<State, Failure> {
     Directory::open(&Location::at(directory)).map(|(_, state)| state)
 }
 
-pub fn listed(directory: &Path) -> Result<Vec<Process>, Failure> {
+pub(crate) fn listed(directory: &Path) -> Result<Vec<Process>, Failure> {
     Ok(state(directory)?.processes)
 }
 
 /// The users of the REST API to whom a certificate was issued.
-pub fn certified_users(directory: &Path) -> Result<Vec<String>, Failure> {
+pub(crate) fn certified_users(directory: &Path) -> Result<Vec<String>, Failure> {
     Ok(state(directory)?
         .users
         .into_iter()
@@ -32,18 +32,18 @@ pub fn certified_users(directory: &Path) -> Result<Vec<String>, Failure> {
 }
 
 /// The names to which a certificate was ever issued.
-pub fn certified(directory: &Path) -> Result<Vec<String>, Failure> {
+pub(crate) fn certified(directory: &Path) -> Result<Vec<String>, Failure> {
     Ok(state(directory)?.certificates.into_iter().map(|certificate| certificate.name).collect())
 }
 
 /// The names whose latest certificate is revoked.
-pub fn revoked(directory: &Path) -> Result<Vec<String>, Failure> {
+pub(crate) fn revoked(directory: &Path) -> Result<Vec<String>, Failure> {
     let state = state(directory)?;
     Ok(state.certificates.iter().map(|it| it.name.clone()).filter(|name| state.is_revoked(name)).collect())
 }
 
 /// Names something in the content of a host's files that the directory has never had. A missing file is empty.
-pub fn find_unknown(
+pub(crate) fn find_unknown(
     directory: &Path,
     certificate: &str,
     list: &str,
@@ -66,13 +66,13 @@ pub fn find_unknown(
 }
 
 /// The ids of the keys for secrets that the directory has, including the removed ones.
-pub fn key_ids(directory: &Path) -> Result<Vec<String>, Failure> {
+pub(crate) fn key_ids(directory: &Path) -> Result<Vec<String>, Failure> {
     let ids = |file| read_keys(&directory.join(file)).map(|keys| keys.ids());
     Ok([ids(render::KEY_FILE)?, ids(render::REMOVED_KEY_FILE)?].concat())
 }
 
 /// Adds the keys of dispatchers that the directory lacks, and returns their ids. The newest of them goes on encrypting.
-pub fn adopt_keys(directory: &Path, found: &[KeyRing]) -> Result<Vec<String>, Failure> {
+pub(crate) fn adopt_keys(directory: &Path, found: &[KeyRing]) -> Result<Vec<String>, Failure> {
     let (known, (directory, mut issuer)) = (key_ids(directory)?, Issuer::open(&Location::at(directory))?);
     let adopt = |keys| issuer.secret_keys.copy_from(keys, |id| !known.contains(id));
     let adopted: Vec<_> = found.iter().flat_map(adopt).collect();
@@ -83,7 +83,7 @@ pub fn adopt_keys(directory: &Path, found: &[KeyRing]) -> Result<Vec<String>, Fa
 }
 
 /// The users whose certificates the directory has not revoked, and that have not expired.
-pub fn valid_users(directory: &Path) -> Result<Vec<String>, Failure> {
+pub(crate) fn valid_users(directory: &Path) -> Result<Vec<String>, Failure> {
     let (state, now) = (state(directory)?, crate::show::now_ms() / 1000);
     let is_valid = |name: &String| {
         state.certificates.iter().any(|it| it.name == *name && !it.revoked && it.not_after > now)
@@ -92,7 +92,7 @@ pub fn valid_users(directory: &Path) -> Result<Vec<String>, Failure> {
 }
 
 /// The context of `admin`, or else of another administrator, whose certificate is valid, and whose files are still here.
-pub fn administrator_context(directory: &Path) -> Result<PathBuf, Failure> {
+pub(crate) fn administrator_context(directory: &Path) -> Result<PathBuf, Failure> {
     let (state, now) = (state(directory)?, crate::show::now_ms() / 1000);
     let is_valid = |name: &str| state.latest(name).is_some_and(|it| !it.revoked && it.not_after > now);
     let mut users: Vec<_> =
@@ -108,17 +108,17 @@ pub fn administrator_context(directory: &Path) -> Result<PathBuf, Failure> {
 }
 
 /// Where the generated configs keep data on the hosts.
-pub fn data_on_hosts(directory: &Path) -> Result<PathBuf, Failure> {
+pub(crate) fn data_on_hosts(directory: &Path) -> Result<PathBuf, Failure> {
     Ok(state(directory)?.data_dir)
 }
 
 /// Where the generated configs expect the files of a process on its host.
-pub fn secrets_on_host(directory: &Path, name: &str) -> Result<String, Failure> {
+pub(crate) fn secrets_on_host(directory: &Path, name: &str) -> Result<String, Failure> {
     Ok(state(directory)?.secrets_dir.join(name).display().to_string())
 }
 
 /// The config that `cluster init` would write for one of `processes`.
-pub fn generated_config(
+pub(crate) fn generated_config(
     directory: Option<&Path>,
     processes: &[Process],
     process: &Process,
@@ -129,7 +129,7 @@ pub fn generated_config(
 }
 
 /// Replaces the config of a listed process, if `edit` returns one.
-pub fn edit_config(
+pub(crate) fn edit_config(
     directory: &Path,
     name: &str,
     edit: impl Fn(&str) -> Option<String>,
@@ -142,7 +142,7 @@ pub fn edit_config(
 }
 
 /// Lists those of `processes` that are new, and issues their certificates.
-pub fn add(directory: &Path, processes: &[Process], validity: Validity) -> Result<(), Failure> {
+pub(crate) fn add(directory: &Path, processes: &[Process], validity: Validity) -> Result<(), Failure> {
     change(directory, |issuer| {
         let new: Vec<_> =
             processes.iter().filter(|process| !issuer.state.processes.contains(process)).collect();
@@ -155,7 +155,7 @@ pub fn add(directory: &Path, processes: &[Process], validity: Validity) -> Resul
 }
 
 /// Unlists `processes`, and revokes their certificates.
-pub fn remove(directory: &Path, processes: &[Process]) -> Result<(), Failure> {
+pub(crate) fn remove(directory: &Path, processes: &[Process]) -> Result<(), Failure> {
     change(directory, |issuer| {
         issuer.state.remove(&processes.iter().map(|process| process.name.clone()).collect::<Vec<_>>());
         Ok(())
@@ -163,7 +163,7 @@ pub fn remove(directory: &Path, processes: &[Process]) -> Result<(), Failure> {
 }
 
 /// Gives processes another host, and new certificates for it. The old ones are revoked, because the lost host has them.
-pub fn relocate(directory: &Path, moved: &[Process], validity: Validity) -> Result<(), Failure> {
+pub(crate) fn relocate(directory: &Path, moved: &[Process], validity: Validity) -> Result<(), Failure> {
     change(directory, |issuer| {
         for process in moved {
             let state = &mut issuer.state;

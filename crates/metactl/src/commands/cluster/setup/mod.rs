@@ -9,23 +9,23 @@ mod hosts;
 mod init;
 mod issuer;
 mod location;
-pub mod members;
+pub(crate) mod members;
 mod names;
 mod render;
 mod rotate;
 mod state;
 mod survival;
 
-pub use cert::Cert;
-pub use hosts::{HOSTING_PORT, Hosts, PORT_STEP, SEPARATE_JOBMASTERS, parse as parse_host};
-pub use init::{AddHost, Init, RemoveHost};
-pub use issuer::{Issuer, Validity, read_keys};
-pub use location::{Location, home, is_default, is_directory, remember};
-pub use names::reserve_certificate_names;
-pub use render::REMOVED_KEY_FILE;
-pub use rotate::RotateCa;
-pub use state::{Kind, Process};
-pub use survival::{Placement, Survival};
+pub(crate) use cert::Cert;
+pub(crate) use hosts::{HOSTING_PORT, Hosts, PORT_STEP, SEPARATE_JOBMASTERS, parse as parse_host};
+pub(crate) use init::{AddHost, Init, RemoveHost};
+pub(crate) use issuer::{Issuer, Validity, read_keys};
+pub(crate) use location::{Location, home, is_default, is_directory, remember};
+pub(crate) use names::reserve_certificate_names;
+pub(crate) use render::REMOVED_KEY_FILE;
+pub(crate) use rotate::RotateCa;
+pub(crate) use state::{Kind, Process};
+pub(crate) use survival::{Placement, Survival};
 
 /// The last sentence of a command that changed files of processes.
 const DISTRIBUTE: &str = "This takes effect after metactl cluster push; no restart is needed.";

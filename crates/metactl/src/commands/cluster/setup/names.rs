@@ -6,7 +6,7 @@ use super::members::certified_users;
 use crate::cli::Globals;
 
 /// Reserves the names in the cluster directory that the caller's own certificate is in, if there is one.
-pub async fn reserve_certificate_names(globals: &Globals) {
+pub(crate) async fn reserve_certificate_names(globals: &Globals) {
     // The file is DIRECTORY/users/NAME/FILE.
     let file = globals.tls.certificate_file().and_then(|file| file.canonicalize().ok());
     let is_admin = globals.tls.identity().is_some_and(|own| own.role == Some(tls_kit::Role::Admin));

@@ -15,21 +15,21 @@ const CONFIG_HEAD: &str = "\
 ";
 
 /// The name of the file with the keys for secrets, in the cluster directory and beside each dispatcher's certificate.
-pub const KEY_FILE: &str = "secrets.key";
+pub(crate) const KEY_FILE: &str = "secrets.key";
 /// The file of the cluster directory with the keys that were removed. Older backups need them.
-pub const REMOVED_KEY_FILE: &str = "secrets.key.removed";
+pub(crate) const REMOVED_KEY_FILE: &str = "secrets.key.removed";
 
 /// These are below the ports that Linux gives to outgoing connections.
 const FLINK_PORTS: Range<u16> = 20_000..32_000;
 const PORTS_PER_NODE: u16 = 1000;
 
 /// The IP address of `host`, unless it is a name.
-pub fn ip_of(host: &str) -> Option<IpAddr> {
+pub(crate) fn ip_of(host: &str) -> Option<IpAddr> {
     host.trim_matches(['[', ']']).parse().ok()
 }
 
 /// The complete config of a process.
-pub fn config(state: &State, process: &Process) -> String {
+pub(crate) fn config(state: &State, process: &Process) -> String {
     // A name may resolve to another address on its own host, such as 127.0.1.1.
     let interface = if ip_of(&process.host).is_some() { process.host.as_str() } else { "0.0.0.0" };
     let (secrets, data) = (state.secrets_dir.join(&process.name), state.data_dir.join(&process.name));
@@ -77,7 +77,7 @@ pub fn config(state: &State, process: &Process) -> String {
 }
 
 /// The key with which a process of this kind finds the replicas, and its value.
-pub fn replica_list(state: &State, kind: Kind) -> (&'static str, Value) {
+pub(crate) fn replica_list(state: &State, kind: Kind) -> (&'static str, Value) {
     let replicas = state.of_kind(Kind::Replica);
     if kind != Kind::Replica {
         return ("store.endpoints", replicas.map(Process::address).collect());
@@ -97,7 +97,7 @@ fn flink_ports(state: &State, node: &Process) -> Option<String> {
 }
 
 /// The path and the content of a user's context file, or of a Flink cluster's settings.
-pub fn user_file(state: &State, User { name, role }: &User) -> (String, String) {
+pub(crate) fn user_file(state: &State, User { name, role }: &User) -> (String, String) {
     match role {
         UserRole::Flink => (format!("users/{name}/flink.yaml"), flink_config(state, name)),
         role => (format!("users/{name}/context.toml"), context(state, *role)),
@@ -135,7 +135,7 @@ fn flink_config(state: &State, cluster: &str) -> String {
 }
 
 /// The file `PROCESSES`, which the start scripts read.
-pub fn inventory(state: &State) -> String {
+pub(crate) fn inventory(state: &State) -> String {
     let line = |process: &Process| {
         let second = process.second_port.map_or("-".to_owned(), |port| port.to_string());
         format!("{} {} {} {} {second}\n", process.name, process.kind.name(), process.host, process.port)

@@ -12,7 +12,7 @@ use crate::show;
 /// The flags of `cluster rotate-ca`.
 #[derive(Debug, Args)]
 #[command(after_help = "Distribute each step's files to every host and user before you run the next step.")]
-pub struct RotateCa {
+pub(crate) struct RotateCa {
     /// Step of the rotation to run.
     #[arg(value_enum)]
     step: Step,
@@ -33,7 +33,7 @@ enum Step {
 }
 
 impl RotateCa {
-    pub fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) fn run(self, globals: &Globals) -> CommandResult {
         let (directory, mut issuer) = Issuer::open(&self.location)?;
         let newest = issuer.state.trusted.last().copied().unwrap_or(issuer.state.signer);
         let (next, name) = match issuer.state.trusted.len() {

@@ -9,10 +9,10 @@ use tls_kit::Role;
 use crate::exit::Failure;
 
 /// The name of the file in the cluster directory.
-pub const FILE: &str = "cluster.json";
+pub(crate) const FILE: &str = "cluster.json";
 /// The default directories on the hosts.
-pub const SECRETS_DIR: &str = "/etc/metastore/secrets";
-pub const DATA_DIR: &str = "/var/lib/metastore";
+pub(crate) const SECRETS_DIR: &str = "/etc/metastore/secrets";
+pub(crate) const DATA_DIR: &str = "/var/lib/metastore";
 const VERSION: u32 = 1;
 /// The limit of a common name in X.509.
 const MAX_NAME_LENGTH: usize = 64;
@@ -20,7 +20,7 @@ const MAX_NAME_LENGTH: usize = 64;
 /// The content of `cluster.json`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub struct State {
+pub(crate) struct State {
     v: u32,
     /// Where the hosts keep the directories of their processes.
     pub secrets_dir: PathBuf,
@@ -47,7 +47,7 @@ pub struct State {
 /// The role of `metastored`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Kind {
+pub(crate) enum Kind {
     Replica,
     Dispatcher,
     Jobmaster,
@@ -55,19 +55,19 @@ pub enum Kind {
 
 impl Kind {
     /// In the order in which a cluster starts.
-    pub const ALL: [Self; 3] = [Self::Replica, Self::Dispatcher, Self::Jobmaster];
+    pub(crate) const ALL: [Self; 3] = [Self::Replica, Self::Dispatcher, Self::Jobmaster];
 
-    pub fn of_role(role: &str) -> Option<Self> {
+    pub(crate) fn of_role(role: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.name() == role)
     }
 
     /// The role with which a name such as `replica-1` starts.
-    pub fn of_process(name: &str) -> Option<Self> {
+    pub(crate) fn of_process(name: &str) -> Option<Self> {
         Self::of_role(name.split_once('-')?.0)
     }
 
     /// The client, REST or node port of a host's first process of this role.
-    pub fn default_port(self) -> u16 {
+    pub(crate) fn default_port(self) -> u16 {
         match self {
             Self::Replica => 2379,
             Self::Dispatcher => 8081,
@@ -75,7 +75,7 @@ impl Kind {
         }
     }
 
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Replica => "replica",
             Self::Dispatcher => "dispatcher",
@@ -83,7 +83,7 @@ impl Kind {
         }
     }
 
-    pub fn role(self) -> Role {
+    pub(crate) fn role(self) -> Role {
         match self {
             Self::Replica => Role::Replica,
             Self::Dispatcher => Role::Dispatcher,
@@ -95,7 +95,7 @@ impl Kind {
 /// A process of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub struct Process {
+pub(crate) struct Process {
     pub name: String,
     pub kind: Kind,
     /// A DNS name or an IP address; IPv6 is in brackets.
@@ -107,15 +107,15 @@ pub struct Process {
 }
 
 impl Process {
-    pub fn address(&self) -> String {
+    pub(crate) fn address(&self) -> String {
         format!("{}:{}", self.host, self.port)
     }
 
-    pub fn runs_jobs(&self) -> bool {
+    pub(crate) fn runs_jobs(&self) -> bool {
         self.kind == Kind::Jobmaster || (self.kind == Kind::Dispatcher && self.second_port.is_some())
     }
 
-    pub fn second_address(&self) -> Option<String> {
+    pub(crate) fn second_address(&self) -> Option<String> {
         self.second_port.map(|port| format!("{}:{port}", self.host))
     }
 }
@@ -123,7 +123,7 @@ impl Process {
 /// What a user's certificate allows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
-pub enum UserRole {
+pub(crate) enum UserRole {
     /// Read through the REST API.
     Viewer,
     /// Also submit runs, and change the user's own runs, jobs and packages.
@@ -137,7 +137,7 @@ pub enum UserRole {
 }
 
 impl UserRole {
-    pub fn role(self) -> Option<Role> {
+    pub(crate) fn role(self) -> Option<Role> {
         match self {
             Self::Viewer => Some(Role::Viewer),
             Self::Submitter => Some(Role::Submitter),
@@ -150,7 +150,7 @@ impl UserRole {
 
 /// A person or an application that has a certificate.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct User {
+pub(crate) struct User {
     pub name: String,
     pub role: UserRole,
 }
@@ -158,7 +158,7 @@ pub struct User {
 /// An issued certificate.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub struct Certificate {
+pub(crate) struct Certificate {
     pub name: String,
     /// Empty for a store user.
     pub role: String,
@@ -178,7 +178,7 @@ impl Default for State {
 }
 
 impl State {
-    pub fn new(secrets_dir: PathBuf, data_dir: PathBuf, rest_names: Vec<String>) -> Self {
+    pub(crate) fn new(secrets_dir: PathBuf, data_dir: PathBuf, rest_names: Vec<String>) -> Self {
         let (trusted, processes, users, certificates) = Default::default();
         Self {
             v: VERSION,
@@ -195,7 +195,7 @@ impl State {
         }
     }
 
-    pub fn parse(bytes: &[u8]) -> Result<Self, String> {
+    pub(crate) fn parse(bytes: &[u8]) -> Result<Self, String> {
         let damaged = |error: serde_json::Error| format!("{error}; restore the directory from a backup");
         let value: serde_json::Value = serde_json::from_slice(bytes).map_err(damaged)?;
         if value["v"].as_u64().is_some_and(|version| version > VERSION.into()) {
@@ -204,12 +204,12 @@ impl State {
         serde_json::from_value(value).map_err(damaged)
     }
 
-    pub fn of_kind(&self, kind: Kind) -> impl Iterator<Item = &Process> {
+    pub(crate) fn of_kind(&self, kind: Kind) -> impl Iterator<Item = &Process> {
         self.processes.iter().filter(move |process| process.kind == kind)
     }
 
     /// Unlists the processes of these names, and revokes their certificates.
-    pub fn remove(&mut self, names: &[String]) {
+    pub(crate) fn remove(&mut self, names: &[String]) {
         self.processes.retain(|process| !names.contains(&process.name));
         for certificate in self.certificates.iter_mut().filter(|it| names.contains(&it.name)) {
             certificate.revoked = true;
@@ -217,21 +217,21 @@ impl State {
     }
 
     /// The names of all processes and users.
-    pub fn holders(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn holders(&self) -> impl Iterator<Item = &String> {
         self.processes.iter().map(|process| &process.name).chain(self.users.iter().map(|user| &user.name))
     }
 
     /// The certificate that was last issued to `name`.
-    pub fn latest(&self, name: &str) -> Option<&Certificate> {
+    pub(crate) fn latest(&self, name: &str) -> Option<&Certificate> {
         self.certificates.iter().rfind(|certificate| certificate.name == name)
     }
 
-    pub fn is_revoked(&self, name: &str) -> bool {
+    pub(crate) fn is_revoked(&self, name: &str) -> bool {
         self.latest(name).is_some_and(|latest| latest.revoked)
     }
 
     /// Fails unless `name` is unused, and valid as a common name and as a directory name.
-    pub fn check_new_name(&self, name: &str) -> Result<(), Failure> {
+    pub(crate) fn check_new_name(&self, name: &str) -> Result<(), Failure> {
         let is_valid = name.len() <= MAX_NAME_LENGTH
             && name.starts_with(|first: char| first.is_ascii_alphanumeric())
             && name.chars().all(|char| char.is_ascii_alphanumeric() || "._-@".contains(char));

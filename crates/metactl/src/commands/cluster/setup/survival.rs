@@ -18,7 +18,7 @@ use super::state::{Kind, Process};
 
 /// The hosts of a cluster's processes.
 #[derive(Debug, Default)]
-pub struct Placement {
+pub(crate) struct Placement {
     /// The number of the store's voters, including those that are down.
     pub voters: usize,
     /// One entry for each voter that is up.
@@ -42,7 +42,7 @@ enum Need {
 /// The failures that a [`Placement`] survives.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Survival {
+pub(crate) struct Survival {
     hosts: usize,
     /// A smallest set of hosts without which no job starts or moves.
     failover_stops_without: Vec<String>,
@@ -56,7 +56,7 @@ pub struct Survival {
 
 impl Placement {
     /// Returns the placement of `processes` when all of them run.
-    pub fn of<'a>(processes: impl IntoIterator<Item = &'a Process>) -> Self {
+    pub(crate) fn of<'a>(processes: impl IntoIterator<Item = &'a Process>) -> Self {
         let mut processes = Vec::from_iter(processes);
         processes.sort_by_key(|process| &process.name);
         let of_kind = |kind| processes.iter().filter(move |it| it.kind == kind).map(|it| it.host.clone());
@@ -70,7 +70,7 @@ impl Placement {
     }
 
     /// Returns `None` if the cluster cannot run jobs.
-    pub fn survival(&self) -> Option<Survival> {
+    pub(crate) fn survival(&self) -> Option<Survival> {
         if self.witnesses.is_empty() || self.nodes.is_empty() || !self.has_quorum_without(&[]) {
             return None;
         }
@@ -94,12 +94,12 @@ impl Placement {
     }
 
     /// Returns how many hosts may fail, whichever they are, while the store keeps its quorum.
-    pub fn tolerated_by_store(&self) -> usize {
+    pub(crate) fn tolerated_by_store(&self) -> usize {
         self.until_quorum_is_lost(Vec::new()).len().saturating_sub(1)
     }
 
     /// Returns the lines for people: those of [`Survival`], or one about the store if the cluster has only replicas.
-    pub fn lines(&self) -> Vec<String> {
+    pub(crate) fn lines(&self) -> Vec<String> {
         if !self.dispatchers.is_empty() || !self.nodes.is_empty() {
             return self.survival().iter().flat_map(Survival::lines).collect();
         }
@@ -131,12 +131,12 @@ impl Placement {
 
 impl Survival {
     /// True if jobs still start and move after the failure of any one host.
-    pub fn survives_any_host(&self) -> bool {
+    pub(crate) fn survives_any_host(&self) -> bool {
         self.failover_stops_without.len() > 1
     }
 
     /// Returns the lines for people, from the mildest failure to the worst.
-    pub fn lines(&self) -> Vec<String> {
+    pub(crate) fn lines(&self) -> Vec<String> {
         let sentences = match self.hosts {
             1 => vec!["all processes run on one host, whose failure stops every job".to_owned()],
             _ => self.sentences(),

@@ -10,7 +10,7 @@ use crate::commands::cluster::installation::{absolute_path, lists::is_name};
 use crate::exit::Failure;
 
 /// An installation of Flink on this machine.
-pub struct Flink {
+pub(crate) struct Flink {
     /// Where the hosts get it.
     pub home_on_hosts: String,
     root: PathBuf,
@@ -19,7 +19,7 @@ pub struct Flink {
 
 impl Flink {
     /// Opens Apache's binary archive, or an unpacked one.
-    pub fn open(path: &Path) -> Result<Self, Failure> {
+    pub(crate) fn open(path: &Path) -> Result<Self, Failure> {
         let path = absolute_path(path);
         let is_file = path.metadata().map_err(|error| Failure::of_file(&path, error))?.is_file();
         let unpacked = is_file.then(|| unpack(&path)).transpose()?;
@@ -40,7 +40,7 @@ impl Flink {
     }
 
     /// Writes what a node needs as a tar archive.
-    pub fn pack(&self, to: &mut dyn Write) -> io::Result<()> {
+    pub(crate) fn pack(&self, to: &mut dyn Write) -> io::Result<()> {
         let mut archive = tar::Builder::new(to);
         for part in
             ["bin", "conf", "lib", "opt", "plugins"].into_iter().filter(|it| self.root.join(it).is_dir())

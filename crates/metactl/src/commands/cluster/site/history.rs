@@ -16,7 +16,7 @@ const VERSION: u32 = 1;
 /// What `cluster install` and `cluster restore` have seen of the cluster.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", default)]
-pub struct History {
+pub(crate) struct History {
     v: u32,
     /// The ids that the cluster has had, in hexadecimal. Each restore adds one.
     pub cluster_ids: BTreeSet<String>,
@@ -30,7 +30,7 @@ pub struct History {
 
 impl History {
     /// The history is empty if the directory has no such file.
-    pub fn read(directory: &Path) -> Result<Self, Failure> {
+    pub(crate) fn read(directory: &Path) -> Result<Self, Failure> {
         let path = directory.join(FILE);
         match std::fs::read(&path) {
             Ok(bytes) => Self::parse(&bytes).map_err(|reason| Failure::of_file(&path, reason)),
@@ -49,17 +49,17 @@ impl History {
         }
     }
 
-    pub fn update(directory: &Path, change: impl FnOnce(&mut Self)) -> Result<(), Failure> {
+    pub(crate) fn update(directory: &Path, change: impl FnOnce(&mut Self)) -> Result<(), Failure> {
         let mut history = Self { v: VERSION, ..Self::read(directory)? };
         change(&mut history);
         replace_file(&directory.join(FILE), &format!("{:#}\n", crate::show::json(&history)))
     }
 
-    pub fn add_cluster(&mut self, id: u64) {
+    pub(crate) fn add_cluster(&mut self, id: u64) {
         self.cluster_ids.insert(format!("{id:x}"));
     }
 
-    pub fn add_revision(&mut self, revision: Revision) {
+    pub(crate) fn add_revision(&mut self, revision: Revision) {
         self.revision = self.revision.max(revision);
     }
 }

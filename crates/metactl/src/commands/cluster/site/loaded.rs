@@ -10,12 +10,12 @@ use crate::commands::cluster::setup::{Location, members};
 use crate::exit::Failure;
 
 /// The fingerprints of a certificate, its CAs and their revocations, as in [`SecurityStatus::loaded`].
-pub type Fingerprints = [String; 3];
+pub(crate) type Fingerprints = [String; 3];
 
 const PARTS: [&str; 3] = ["certificate", "CAs", "revocations"];
 
 /// Reads the files that a process should have.
-pub fn expected(directory: &Path, name: &str) -> Result<Fingerprints, Failure> {
+pub(crate) fn expected(directory: &Path, name: &str) -> Result<Fingerprints, Failure> {
     let folder = directory.join("processes").join(name);
     let file = |name: &str| Setting::new(name, folder.join(name));
     let mut options = TlsOptions::default();
@@ -28,7 +28,7 @@ pub fn expected(directory: &Path, name: &str) -> Result<Fingerprints, Failure> {
 }
 
 /// Names the parts in which `loaded` differs.
-pub fn difference(expected: &Fingerprints, loaded: &Fingerprints) -> Option<String> {
+pub(crate) fn difference(expected: &Fingerprints, loaded: &Fingerprints) -> Option<String> {
     let parts: Vec<_> =
         (0..PARTS.len()).filter(|&at| expected[at] != loaded[at]).map(|at| PARTS[at]).collect();
     (!parts.is_empty()).then(|| parts.join(" and "))
@@ -36,7 +36,7 @@ pub fn difference(expected: &Fingerprints, loaded: &Fingerprints) -> Option<Stri
 
 /// Warns of each process that lacks the current files of this machine's cluster directory. Without that, it can only
 /// tell that processes disagree.
-pub fn warnings(statuses: &[(String, SecurityStatus)]) -> Vec<String> {
+pub(crate) fn warnings(statuses: &[(String, SecurityStatus)]) -> Vec<String> {
     let reports: Vec<_> = statuses
         .iter()
         .filter_map(|(name, it)| {

@@ -4,9 +4,9 @@
 
 mod flink;
 mod history;
-pub mod loaded;
+pub(crate) mod loaded;
 mod new_user;
-pub mod push;
+pub(crate) mod push;
 mod release;
 mod saved_configs;
 mod software;
@@ -19,10 +19,10 @@ use clap::Args;
 use process_kit::config::expand_path;
 use serde::{Deserialize, Serialize};
 
-pub use self::flink::Flink;
-pub use self::history::History;
-pub use self::new_user::check_new_user;
-pub use self::release::Release;
+pub(crate) use self::flink::Flink;
+pub(crate) use self::history::History;
+pub(crate) use self::new_user::check_new_user;
+pub(crate) use self::release::Release;
 use super::installation::inventory::{self, Found};
 use super::installation::survey::Survey;
 use super::installation::{Home, Input, Output, absolute_path, lists::replace_file};
@@ -36,13 +36,13 @@ const DEFAULT_CONFIG_DIR: &str = "/etc/metastore";
 /// The file in the cluster directory that says that systemd runs the processes.
 const SYSTEMD_FILE: &str = "systemd.json";
 /// The file in the cluster directory that exists while a restore is unfinished.
-pub const RESTORE_FILE: &str = "restore.json";
+pub(crate) const RESTORE_FILE: &str = "restore.json";
 /// The same for a recovery.
-pub const RECOVERY_FILE: &str = "recover.json";
+pub(crate) const RECOVERY_FILE: &str = "recover.json";
 
 /// A script of operations.
 #[derive(Clone, Copy)]
-pub enum Script {
+pub(crate) enum Script {
     Files,
     Restore,
     Software,
@@ -63,7 +63,7 @@ impl Script {
 
 /// The flags that locate an installation.
 #[derive(Debug, Args)]
-pub struct SiteFlags {
+pub(crate) struct SiteFlags {
     /// Path of the unpacked archive on every host [default: the archive that contains this program]
     #[arg(long, value_name = "DIR", env = "METASTORE_HOME", value_parser = expand_path)]
     home: Option<PathBuf>,
@@ -76,7 +76,7 @@ pub struct SiteFlags {
 
 /// The flag that selects systemd.
 #[derive(Debug, Args)]
-pub struct SystemdFlag {
+pub(crate) struct SystemdFlag {
     /// The processes run as the systemd units metastore-ROLE, and not under start-cluster.sh. A cluster directory
     /// remembers this.
     #[arg(long, env = "METASTORE_SYSTEMD", value_parser = clap::builder::BoolishValueParser::new())]
@@ -103,7 +103,7 @@ impl Systemd {
 }
 
 /// Where the cluster is installed, and what runs its processes.
-pub struct Site {
+pub(crate) struct Site {
     pub home: Home,
     /// The directory of the units' configs, if systemd runs the processes.
     pub systemd: Option<String>,
@@ -112,7 +112,7 @@ pub struct Site {
 }
 
 impl Site {
-    pub fn open(flags: &SiteFlags, is_systemd: bool) -> Result<Self, Failure> {
+    pub(crate) fn open(flags: &SiteFlags, is_systemd: bool) -> Result<Self, Failure> {
         let own = || own_home().filter(|_| !is_systemd);
         let path = flags.home.clone().or_else(own).unwrap_or_else(|| DEFAULT_HOME.into());
         let path = std::path::absolute(&path).map_err(|error| Failure::of_file(&path, error))?;
@@ -133,7 +133,7 @@ impl Site {
 
     /// The installation of the cluster that `globals` names, with its processes, for a command that has no `--dir`.
     /// `None` if this machine has no cluster directory, or that of another cluster.
-    pub fn of_context(globals: &Globals) -> Option<(Self, Vec<Process>)> {
+    pub(crate) fn of_context(globals: &Globals) -> Option<(Self, Vec<Process>)> {
         let flags = SiteFlags { home: None, config_dir: None, location: Location::of_environment() };
         let site = Self::open(&flags, false).ok()?;
         let listed = members::listed(site.directory.as_deref()?).ok()?;
@@ -145,7 +145,7 @@ impl Site {
     }
 
     /// The installation of an archive, or the one that its cluster directory remembers.
-    pub fn of_home(mut home: Home) -> Result<Self, Failure> {
+    pub(crate) fn of_home(mut home: Home) -> Result<Self, Failure> {
         let candidate = home.named_directory.clone().unwrap_or_else(|| home.path.join("secure"));
         if candidate.join(".commit").exists() {
             // This completes a change that was interrupted.
@@ -162,7 +162,7 @@ impl Site {
     }
 
     /// The cluster directory, for a command that cannot work without one.
-    pub fn cluster_directory(&self) -> Result<&Path, Failure> {
+    pub(crate) fn cluster_directory(&self) -> Result<&Path, Failure> {
         self.directory.as_deref().ok_or_else(|| {
             Failure::usage(
                 "this needs the cluster directory: run the command as the user who has it, or name it with --dir or \
@@ -173,7 +173,7 @@ impl Site {
     }
 
     /// Stores that systemd runs the processes, and where the cluster directory is, so that later commands need no flags.
-    pub fn remember(&self) -> Result<(), Failure> {
+    pub(crate) fn remember(&self) -> Result<(), Failure> {
         let (Some(directory), Some(config_dir)) = (&self.directory, self.systemd.clone()) else {
             return Ok(());
         };
@@ -185,7 +185,7 @@ impl Site {
 
     /// Fails while a restore or a recovery is unfinished. Replicas that start without their data could then form an
     /// empty cluster.
-    pub fn check_no_restore(&self) -> Result<(), Failure> {
+    pub(crate) fn check_no_restore(&self) -> Result<(), Failure> {
         let Some(directory) = &self.directory else { return Ok(()) };
         for (command, file) in [("restore", RESTORE_FILE), ("recover", RECOVERY_FILE)] {
             let path = directory.join(file);
@@ -201,12 +201,12 @@ impl Site {
     }
 
     /// A survey that has read no host yet.
-    pub fn survey(&self) -> Survey {
+    pub(crate) fn survey(&self) -> Survey {
         Survey::new(self.systemd.clone())
     }
 
     /// The config file of a role on the hosts.
-    pub fn config(&self, kind: Kind) -> String {
+    pub(crate) fn config(&self, kind: Kind) -> String {
         format!("{}/{}.toml", self.systemd.clone().unwrap_or_else(|| self.home.file("conf")), kind.name())
     }
 
@@ -215,7 +215,7 @@ impl Site {
     }
 
     /// Runs an operation, and returns its output.
-    pub fn operate(
+    pub(crate) fn operate(
         &self,
         host: &str,
         script: Script,
@@ -226,28 +226,28 @@ impl Site {
     }
 
     /// Runs an operation that reads nothing, and prints only warnings.
-    pub fn run(&self, host: &str, script: Script, arguments: &[&str]) -> Result<(), Failure> {
+    pub(crate) fn run(&self, host: &str, script: Script, arguments: &[&str]) -> Result<(), Failure> {
         self.operate(host, script, arguments, None).map(drop)
     }
 
-    pub fn has_directory(&self, host: &str, path: &str) -> Result<bool, Failure> {
+    pub(crate) fn has_directory(&self, host: &str, path: &str) -> Result<bool, Failure> {
         Ok(!self.operate(host, Script::Files, &["is_directory", path], None)?.is_empty())
     }
 
     /// Reads the config file of a process on its host.
-    pub fn read_config(&self, process: &Process) -> Result<String, Failure> {
+    pub(crate) fn read_config(&self, process: &Process) -> Result<String, Failure> {
         self.operate(&process.host, Script::Files, &["cat", &self.config(process.kind)], None)
     }
 
     /// Replaces the content of a config file that exists.
-    pub fn write_config(&self, process: &Process, text: &str) -> Result<(), Failure> {
+    pub(crate) fn write_config(&self, process: &Process, text: &str) -> Result<(), Failure> {
         let input = |to: &mut dyn Write| to.write_all(text.as_bytes());
         let arguments = ["write", &self.config(process.kind), &text.len().to_string()];
         self.operate(&process.host, Script::Files, &arguments, Some(&input)).map(drop)
     }
 
     /// Gives a unit its Java, its TLS files, its directories and, last, its first config.
-    pub fn configure_unit(&self, process: &Process, text: &str) -> Result<(), Failure> {
+    pub(crate) fn configure_unit(&self, process: &Process, text: &str) -> Result<(), Failure> {
         self.provide_java(process, text)?;
         let mut directories = Vec::new();
         let lines = text.lines().filter_map(|line| line.split_once('='));
@@ -281,7 +281,7 @@ impl Site {
     }
 
     /// Fails unless the installed `metastored`, or the staged one, runs on the host and accepts the process's config.
-    pub fn check_config(&self, process: &Process, is_staged: bool) -> Result<(), Failure> {
+    pub(crate) fn check_config(&self, process: &Process, is_staged: bool) -> Result<(), Failure> {
         let (host, role) = (&process.host, process.kind.name());
         if self.systemd.is_some() {
             return self.run(host, Script::Units, &["check", role, if is_staged { "staged" } else { "" }]);
@@ -295,7 +295,7 @@ impl Site {
         )
     }
 
-    pub fn systemctl(&self, process: &Process, verb: &[&str]) -> Result<(), Failure> {
+    pub(crate) fn systemctl(&self, process: &Process, verb: &[&str]) -> Result<(), Failure> {
         self.run(&process.host, Script::Units, &[&["control", process.kind.name()], verb].concat())
     }
 }
@@ -316,7 +316,7 @@ fn own_home() -> Option<PathBuf> {
 }
 
 /// Returns a command's output, and passes its warnings on.
-pub fn report(output: Output) -> Result<String, Failure> {
+pub(crate) fn report(output: Output) -> Result<String, Failure> {
     let warnings = output
         .err
         .lines()
@@ -325,6 +325,6 @@ pub fn report(output: Output) -> Result<String, Failure> {
     output.into_result()
 }
 
-pub fn warn(text: impl std::fmt::Display) {
+pub(crate) fn warn(text: impl std::fmt::Display) {
     crate::show::Progress::new().line(format!("warning: {text}"));
 }

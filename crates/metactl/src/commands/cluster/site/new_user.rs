@@ -10,7 +10,7 @@ use crate::exit::{CONFLICT, Failure};
 use crate::show;
 
 /// Does nothing unless `cluster install` has started the cluster, which otherwise may not exist yet.
-pub async fn check_new_user(base: &Globals, directory: &Path, name: &str) -> Result<(), Failure> {
+pub(crate) async fn check_new_user(base: &Globals, directory: &Path, name: &str) -> Result<(), Failure> {
     if History::read(directory)?.cluster_ids.is_empty() {
         return Ok(());
     }

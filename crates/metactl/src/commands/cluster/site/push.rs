@@ -39,7 +39,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What is known about a process whose host has its files.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Outcome {
+pub(crate) enum Outcome {
     Loaded,
     Stopped,
     /// Its own certificate is revoked, so no process or client talks to it.
@@ -77,7 +77,7 @@ impl Site {
 
     /// Copies the dispatchers' keys for secrets into the cluster directory, if that lacks them, so that a forced push leaves
     /// every secret readable. A revoked dispatcher may be in other hands, and must not choose a key.
-    pub fn adopt_keys(&self, survey: &Survey, processes: &[&Process]) -> Result<(), Failure> {
+    pub(crate) fn adopt_keys(&self, survey: &Survey, processes: &[&Process]) -> Result<(), Failure> {
         let directory = self.cluster_directory()?;
         let (revoked, mut dispatchers) = (members::revoked(directory)?, processes.to_vec());
         dispatchers.retain(|it| {
@@ -98,7 +98,7 @@ impl Site {
     }
 
     /// Fails if a push would do harm. Call it before anything is changed on any host.
-    pub fn check_push(&self, survey: &Survey, processes: &[&Process]) -> Result<(), Failure> {
+    pub(crate) fn check_push(&self, survey: &Survey, processes: &[&Process]) -> Result<(), Failure> {
         self.check_newest(survey, processes)?;
         self.check_validity(survey, processes)
     }
@@ -129,7 +129,7 @@ impl Site {
 
     /// Copies the files of each process to its host, all at once. `survey` has read those hosts. With `checks_config`, a
     /// unit's config must name those files, so that the process also has them after its next start.
-    pub fn push(
+    pub(crate) fn push(
         &self,
         survey: &Survey,
         processes: &[&Process],
@@ -195,7 +195,7 @@ impl Site {
 
     /// Names the store's members and the registered nodes that the cluster directory does not list, and that do not report
     /// its revocations.
-    pub async fn unlisted(&self, globals: &Globals) -> Result<Vec<String>, Failure> {
+    pub(crate) async fn unlisted(&self, globals: &Globals) -> Result<Vec<String>, Failure> {
         let (directory, globals) = (self.cluster_directory()?, with_short_timeout(globals));
         let (listed, revoked) = (members::listed(directory)?, members::revoked(directory)?);
         let expected =
@@ -225,7 +225,7 @@ impl Site {
     }
 
     /// Connects as an administrator of the cluster directory, whose files always fit those of the processes.
-    pub fn as_administrator(&self, base: &Globals) -> Result<Globals, Failure> {
+    pub(crate) fn as_administrator(&self, base: &Globals) -> Result<Globals, Failure> {
         let directory = self.cluster_directory()?;
         let replicas = members::listed(directory)?.into_iter().filter(|it| it.kind == Kind::Replica);
         let endpoints = replicas.map(|replica| format!("https://{}", replica.address())).collect();
@@ -234,7 +234,7 @@ impl Site {
     }
 
     /// Waits until every process has loaded its files or does not run, for at most `timeout`.
-    pub async fn await_loaded(
+    pub(crate) async fn await_loaded(
         &self,
         globals: &Globals,
         survey: &Survey,

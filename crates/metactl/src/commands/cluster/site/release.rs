@@ -28,7 +28,7 @@ const PARTS: [&str; 11] = [
 const PACKAGES: [(&[u8], &str); 2] = [(b"!<arch>\n", "package.deb"), (b"\xED\xAB\xEE\xDB", "package.rpm")];
 
 /// The files of a release.
-pub struct Release {
+pub(crate) struct Release {
     /// The file or the directory that the user named.
     pub path: PathBuf,
     /// Covers the names and the content. Two builds may report the same version.
@@ -40,7 +40,7 @@ pub struct Release {
 }
 
 impl Release {
-    pub fn open(path: &Path) -> Result<Self, Failure> {
+    pub(crate) fn open(path: &Path) -> Result<Self, Failure> {
         let path = absolute_path(path);
         let failed = |error: io::Error| Failure::of_file(&path, error);
         let (is_file, mut start) = (fs::metadata(&path).map_err(failed)?.is_file(), Vec::new());
@@ -64,7 +64,7 @@ impl Release {
     }
 
     /// Writes the files as a tar archive.
-    pub fn pack(&self, to: &mut dyn Write) -> io::Result<()> {
+    pub(crate) fn pack(&self, to: &mut dyn Write) -> io::Result<()> {
         let mut archive = tar::Builder::new(to);
         self.files.iter().try_for_each(|(file, name)| archive.append_path_with_name(file, name))?;
         archive.finish()

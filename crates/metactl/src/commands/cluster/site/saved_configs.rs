@@ -11,28 +11,28 @@ use crate::exit::Failure;
 use crate::show::Progress;
 
 impl Site {
-    pub fn saved_config_path(&self, process: &Process) -> Result<PathBuf, Failure> {
+    pub(crate) fn saved_config_path(&self, process: &Process) -> Result<PathBuf, Failure> {
         Ok(self.cluster_directory()?.join("processes").join(&process.name).join("config.toml"))
     }
 
-    pub fn saved_config(&self, process: &Process) -> Result<String, Failure> {
+    pub(crate) fn saved_config(&self, process: &Process) -> Result<String, Failure> {
         let path = self.saved_config_path(process)?;
         process_kit::text::read(&path).map_err(|error| Failure::of_file(&path, error))
     }
 
-    pub fn saved_settings(&self, process: &Process) -> Result<ConfigFile, Failure> {
+    pub(crate) fn saved_settings(&self, process: &Process) -> Result<ConfigFile, Failure> {
         let path = self.saved_config_path(process)?;
         ConfigFile::parse(&self.saved_config(process)?)
             .map_err(|error| Failure::of_file(&path, error.message()))
     }
 
     /// True if the cluster directory has the settings in `text` for this process.
-    pub fn is_saved(&self, process: &Process, text: &str) -> bool {
+    pub(crate) fn is_saved(&self, process: &Process, text: &str) -> bool {
         self.saved_config(process).is_ok_and(|saved| ConfigFile::are_equivalent(&saved, text))
     }
 
     /// Saves the valid configs that `survey` has read. Returns the processes whose saved settings have changed.
-    pub fn save_configs(&self, survey: &Survey) -> Result<Vec<String>, Failure> {
+    pub(crate) fn save_configs(&self, survey: &Survey) -> Result<Vec<String>, Failure> {
         let Some(directory) = &self.directory else { return Ok(Vec::new()) };
         let mut changed = Vec::new();
         for process in members::listed(directory)? {
@@ -48,7 +48,7 @@ impl Site {
     }
 
     /// Like [`Self::save_configs`], and tells the operator, whose copy of the directory is now outdated.
-    pub fn save_edited_configs(&self, survey: &Survey) -> Result<(), Failure> {
+    pub(crate) fn save_edited_configs(&self, survey: &Survey) -> Result<(), Failure> {
         let changed = self.save_configs(survey)?;
         if !changed.is_empty() {
             Progress::new().line(format!(

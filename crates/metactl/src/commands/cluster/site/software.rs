@@ -14,7 +14,7 @@ use crate::show::one_line;
 
 impl Site {
     /// Copies a release beside a host's software, and checks the configs of `processes` with it.
-    pub fn stage(&self, host: &str, release: &Release, processes: &[&Process]) -> Result<(), Failure> {
+    pub(crate) fn stage(&self, host: &str, release: &Release, processes: &[&Process]) -> Result<(), Failure> {
         if release.is_package && self.systemd.is_none() {
             return Err(Failure::usage(
                 "the start scripts need an archive; if systemd runs the cluster, pass --systemd",
@@ -39,12 +39,12 @@ impl Site {
     }
 
     /// Replaces a host's software with the staged release, and restarts nothing.
-    pub fn install(&self, host: &str) -> Result<(), Failure> {
+    pub(crate) fn install(&self, host: &str) -> Result<(), Failure> {
         self.run(host, Script::Software, &["install_release"])
     }
 
     /// Gives a host the software that `source` has.
-    pub fn provision(&self, host: &str, source: &str, found: &Host) -> Result<(), Failure> {
+    pub(crate) fn provision(&self, host: &str, source: &str, found: &Host) -> Result<(), Failure> {
         let files = |to: &mut dyn Write| self.relay(source, &["pack"], to);
         if self.systemd.is_none() {
             return self.operate(host, Script::Software, &["provision"], Some(&files)).map(drop);
@@ -55,7 +55,7 @@ impl Site {
     }
 
     /// Gives the host of a new node a Java, unless `config` names one. A failure is only a warning.
-    pub fn provide_java(&self, process: &Process, config: &str) -> Result<(), Failure> {
+    pub(crate) fn provide_java(&self, process: &Process, config: &str) -> Result<(), Failure> {
         let names_java =
             ConfigFile::parse(config).is_ok_and(|config| config.text("engine.process.java").is_some());
         if !process.runs_jobs() || names_java {
@@ -73,7 +73,7 @@ impl Site {
     }
 
     /// Puts a Flink into `path` on the host of a node, unless one is there, and adds the plugin.
-    pub fn install_flink(&self, node: &Process, path: &str, files: Input) -> Result<(), Failure> {
+    pub(crate) fn install_flink(&self, node: &Process, path: &str, files: Input) -> Result<(), Failure> {
         if !self.has_directory(&node.host, &format!("{path}/lib"))? {
             self.operate(
                 &node.host,
@@ -86,7 +86,7 @@ impl Site {
     }
 
     /// Copies the Flink in `path` from `source`, unless the node's host has one there.
-    pub fn copy_flink(&self, node: &Process, path: &str, source: &str) -> Result<(), Failure> {
+    pub(crate) fn copy_flink(&self, node: &Process, path: &str, source: &str) -> Result<(), Failure> {
         if self.has_directory(&node.host, &format!("{path}/lib"))? {
             return Ok(());
         }

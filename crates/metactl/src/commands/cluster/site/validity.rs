@@ -16,7 +16,7 @@ const CLOCK_TOLERANCE_MS: u64 = 10_000;
 
 impl Site {
     /// Fails if the host of any of `processes` would reject the new certificate of one of them as not yet valid or expired.
-    pub fn check_validity(&self, survey: &Survey, processes: &[&Process]) -> Result<(), Failure> {
+    pub(crate) fn check_validity(&self, survey: &Survey, processes: &[&Process]) -> Result<(), Failure> {
         let Some(directory) = &self.directory else { return Ok(()) };
         let reachable = || processes.iter().filter_map(|it| Some((*it, survey.host(&it.host)?.clock?)));
         for (process @ Process { name, .. }, _) in reachable() {

@@ -16,7 +16,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The flags of a dry run.
 #[derive(Debug, Args)]
-pub struct Checks {
+pub(crate) struct Checks {
     /// Show the differences, check that the job could start on this cluster, and change nothing.
     #[arg(long)]
     pub dry_run: bool,
@@ -30,7 +30,7 @@ pub struct Checks {
 }
 
 /// The result of the checks of one item.
-pub struct Checked {
+pub(crate) struct Checked {
     pub response: Response,
     /// Why its job would not run.
     pub failure: Option<Failure>,
@@ -38,7 +38,7 @@ pub struct Checked {
 
 impl Checks {
     /// Checks the only item of a command, and prints the result.
-    pub async fn run(&self, item: &Item) -> CommandResult {
+    pub(crate) async fn run(&self, item: &Item) -> CommandResult {
         let Checked { response, failure } = self.check(item).await?;
         item.print(&response, true)?;
         match failure {
@@ -52,11 +52,11 @@ impl Checks {
         }
     }
 
-    pub fn exit_code(&self, differs: bool) -> u8 {
+    pub(crate) fn exit_code(&self, differs: bool) -> u8 {
         if self.exit_code && differs { DIFFERS } else { OK }
     }
 
-    pub async fn check(&self, item: &Item) -> Result<Checked, Failure> {
+    pub(crate) async fn check(&self, item: &Item) -> Result<Checked, Failure> {
         let (mut response, mut code) = (item.preview().await?, CONFLICT);
         let is_planned = self.plan && response.differs() && response.obstacles().is_empty();
         if !self.dry_run && (!response.differs() || response.earlier_failure().is_some()) {

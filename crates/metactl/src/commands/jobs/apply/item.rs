@@ -20,15 +20,15 @@ use crate::commands::jobs::{deployment, schedule};
 use crate::exit::{Failure, JOB_FAILED, NOT_FOUND, USAGE};
 
 /// Query parameters. Those without a value are not sent.
-pub type Query = Vec<(&'static str, Option<String>)>;
+pub(crate) type Query = Vec<(&'static str, Option<String>)>;
 
 /// Returns the parameter of a flag. One that is off is not sent, because an earlier release may not know it.
-pub fn flag(name: &'static str, is_on: bool) -> (&'static str, Option<String>) {
+pub(crate) fn flag(name: &'static str, is_on: bool) -> (&'static str, Option<String>) {
     (name, is_on.then(|| "true".to_owned()))
 }
 
 /// A deployment or a schedule that is ready to be sent.
-pub struct Item {
+pub(crate) struct Item {
     pub kind: &'static str,
     pub name: String,
     /// With the team of its file.
@@ -47,14 +47,14 @@ enum Request {
 /// What a request has changed, or would change.
 #[derive(Serialize)]
 #[serde(untagged)]
-pub enum Response {
+pub(crate) enum Response {
     Deployment(Changed),
     Schedule(ScheduleChanged),
 }
 
 impl Item {
     /// `query` is sent with every request.
-    pub async fn deployment(
+    pub(crate) async fn deployment(
         globals: &Globals,
         file: JobFile<DeploymentPolicy>,
         query: Query,
@@ -67,7 +67,7 @@ impl Item {
         .await
     }
 
-    pub async fn schedule(globals: &Globals, file: JobFile<SchedulePolicy>) -> Result<Self, Failure> {
+    pub(crate) async fn schedule(globals: &Globals, file: JobFile<SchedulePolicy>) -> Result<Self, Failure> {
         Self::new(globals, file, |policy, run| {
             let request = ScheduleRequest { policy, run };
             Request::Schedule(Box::new(request))
@@ -103,7 +103,7 @@ impl Item {
     }
 
     /// Makes a dry run with further parameters.
-    pub async fn preview_with(&self, mut query: Query) -> Result<Response, Failure> {
+    pub(crate) async fn preview_with(&self, mut query: Query) -> Result<Response, Failure> {
         query.push(flag("dry-run", true));
         let Some(jar) = &self.jar else { return self.send_with(query, None).await };
         if let Some(result) = self.send_by_digest(jar, &query).await {
@@ -116,24 +116,24 @@ impl Item {
     }
 
     /// Makes a dry run that also runs main(), after it has deployed the local files.
-    pub async fn plan(&self) -> Result<Response, Failure> {
+    pub(crate) async fn plan(&self) -> Result<Response, Failure> {
         self.packages.upload(self.globals.client()).await?;
         self.send(vec![flag("plan", true), flag("dry-run", true)]).await
     }
 
     /// Makes a dry run that needs none of the local files.
-    pub async fn preview(&self) -> Result<Response, Failure> {
+    pub(crate) async fn preview(&self) -> Result<Response, Failure> {
         self.preview_with(vec![("to-upload", self.packages.to_upload())]).await
     }
 
     /// Deploys the local files, and stores the request.
-    pub async fn apply(&self) -> Result<Response, Failure> {
+    pub(crate) async fn apply(&self) -> Result<Response, Failure> {
         Box::pin(self.packages.deploy(self.globals.client(), async |_| self.preview().await)).await?;
         self.store().await
     }
 
     /// Stores a request whose local files are deployed.
-    pub async fn store(&self) -> Result<Response, Failure> {
+    pub(crate) async fn store(&self) -> Result<Response, Failure> {
         let command = format!("{} describe {}", self.kind, self.name);
         let stored =
             self.packages.send_with_files(self.globals.client(), async || self.send(Vec::new()).await).await;
@@ -175,7 +175,7 @@ impl Item {
         }
     }
 
-    pub fn print(&self, response: &Response, is_dry_run: bool) -> io::Result<()> {
+    pub(crate) fn print(&self, response: &Response, is_dry_run: bool) -> io::Result<()> {
         match response {
             Response::Deployment(changed) => {
                 deployment::print_change(&self.globals, &self.name, changed, is_dry_run)
@@ -214,32 +214,32 @@ impl fmt::Display for Item {
 }
 
 impl Response {
-    pub fn differs(&self) -> bool {
+    pub(crate) fn differs(&self) -> bool {
         match self {
             Self::Deployment(changed) => changed.is_new || !changed.differences.is_empty(),
             Self::Schedule(changed) => !changed.differences.is_empty(),
         }
     }
 
-    pub fn warnings(&mut self) -> &mut Vec<String> {
+    pub(crate) fn warnings(&mut self) -> &mut Vec<String> {
         let (Self::Deployment(Changed { warnings, .. }) | Self::Schedule(ScheduleChanged { warnings, .. })) =
             self;
         warnings
     }
 
-    pub fn obstacles(&mut self) -> &mut Vec<String> {
+    pub(crate) fn obstacles(&mut self) -> &mut Vec<String> {
         let (Self::Deployment(Changed { obstacles, .. }) | Self::Schedule(ScheduleChanged { obstacles, .. })) =
             self;
         obstacles
     }
 
-    pub fn check(&mut self) -> &mut Option<TriggerId> {
+    pub(crate) fn check(&mut self) -> &mut Option<TriggerId> {
         let (Self::Deployment(Changed { check, .. }) | Self::Schedule(ScheduleChanged { check, .. })) = self;
         check
     }
 
     /// Returns the failure of the generation that the request equals, because of which it was not applied.
-    pub fn earlier_failure(&self) -> Option<Failure> {
+    pub(crate) fn earlier_failure(&self) -> Option<Failure> {
         let Self::Deployment(Changed { earlier_failure: Some(reason), generation, .. }) = self else {
             return None;
         };

@@ -15,18 +15,18 @@ pub(super) struct LocalJar {
 }
 
 impl LocalJar {
-    pub async fn read(path: PathBuf) -> Self {
+    pub(crate) async fn read(path: PathBuf) -> Self {
         let hashed = path.clone();
         let digests = tokio::task::spawn_blocking(move || digests_of(&hashed)).await.unwrap_or_default();
         Self { path, digests, must_upload: AtomicBool::new(false) }
     }
 
-    pub fn must_upload(&self) -> bool {
+    pub(crate) fn must_upload(&self) -> bool {
         self.must_upload.load(Ordering::Relaxed)
     }
 
     /// Notes that a dispatcher has rejected the digests.
-    pub fn require_upload(&self) {
+    pub(crate) fn require_upload(&self) {
         self.must_upload.store(true, Ordering::Relaxed);
     }
 }

@@ -12,8 +12,8 @@ use clap::Args;
 use futures_util::{StreamExt as _, future::join_all, stream};
 
 use self::checks::Checked;
-pub use self::checks::Checks;
-pub use self::item::{Item, Query, Response, flag};
+pub(crate) use self::checks::Checks;
+pub(crate) use self::item::{Item, Query, Response, flag};
 use self::sources::Definition;
 use self::summary::Summary;
 use super::deployment::Wait;
@@ -31,7 +31,7 @@ const EXAMPLES: &str = "Examples:
 /// Apply the deployments and schedules in files and directories. All are checked before any is changed.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES, mut_arg("dry_run", |flag| flag.conflicts_with("wait")))]
-pub struct Apply {
+pub(crate) struct Apply {
     /// A YAML file of one or more documents, a directory with such files at any depth, or - for stdin. A document with
     /// the key cron is a schedule. May be repeated.
     #[arg(short, long = "file", value_name = "PATH", required = true, num_args = 1..)]
@@ -48,7 +48,7 @@ pub struct Apply {
 }
 
 impl Apply {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let (mut summary, mut checked) = (Summary::new(globals), Vec::new());
         let mut results = stream::iter(sources::read(&self.files)?)
             .map(|definition| Box::pin(self.check(globals, definition)))

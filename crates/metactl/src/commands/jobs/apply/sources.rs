@@ -15,7 +15,7 @@ const MAX_ENTRIES: usize = 1_000_000;
 const MAX_DEPTH: usize = 16;
 
 /// One document.
-pub enum Definition {
+pub(crate) enum Definition {
     Deployment(Box<JobFile<DeploymentPolicy>>),
     Schedule(Box<JobFile<SchedulePolicy>>),
 }
@@ -31,7 +31,7 @@ impl Definition {
         }
     }
 
-    pub fn title(&self) -> String {
+    pub(crate) fn title(&self) -> String {
         match self {
             Self::Deployment(file) => format!("{} {}", DeploymentPolicy::KIND, file.name),
             Self::Schedule(file) => format!("{} {}", SchedulePolicy::KIND, file.name),
@@ -40,7 +40,7 @@ impl Definition {
 }
 
 /// Returns each document, or what is wrong with it, in the order of the paths.
-pub fn read(paths: &[PathBuf]) -> Result<Vec<Result<Definition, Failure>>, Failure> {
+pub(crate) fn read(paths: &[PathBuf]) -> Result<Vec<Result<Definition, Failure>>, Failure> {
     let mut search = Search::default();
     for path in paths {
         if path.is_dir() { search.add_directory(path, 0)? } else { search.files.push(path.clone()) }

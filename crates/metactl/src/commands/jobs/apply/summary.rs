@@ -16,7 +16,7 @@ use crate::show;
 
 #[derive(Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub struct Summary<'a> {
+pub(crate) struct Summary<'a> {
     #[serde(skip)]
     globals: &'a Globals,
     /// That of the first error.
@@ -36,11 +36,11 @@ struct Row {
 }
 
 impl<'a> Summary<'a> {
-    pub fn new(globals: &'a Globals) -> Self {
+    pub(crate) fn new(globals: &'a Globals) -> Self {
         Self { globals, code: None, items: Vec::new(), without_file: Vec::new(), errors: Vec::new() }
     }
 
-    pub fn add(&mut self, item: &Item, response: &mut Response, is_dry_run: bool) -> io::Result<()> {
+    pub(crate) fn add(&mut self, item: &Item, response: &mut Response, is_dry_run: bool) -> io::Result<()> {
         self.items.push(Row { kind: item.kind, name: item.name.clone(), change: Some(show::json(response)) });
         response
             .warnings()
@@ -55,25 +55,25 @@ impl<'a> Summary<'a> {
     }
 
     /// Reports the failure of an item, if it has one.
-    pub fn note(&mut self, item: &Item, failure: Option<Failure>) {
+    pub(crate) fn note(&mut self, item: &Item, failure: Option<Failure>) {
         if let Some(failure) = failure {
             let failure = crate::errors::with_repeat_command(failure, &Vec::from_iter(std::env::args_os()));
             self.fail(&failure.with_context(&item.to_string()));
         }
     }
 
-    pub fn fail(&mut self, failure: &Failure) {
+    pub(crate) fn fail(&mut self, failure: &Failure) {
         eprintln!("error: {}", show::plain(&failure.to_string()));
         self.code.get_or_insert(failure.code);
         self.errors.push(failure.to_string());
     }
 
-    pub fn has_failed(&self) -> bool {
+    pub(crate) fn has_failed(&self) -> bool {
         self.code.is_some()
     }
 
     /// Finds the other deployments and schedules of the items' owners.
-    pub async fn list_without_file(&mut self, items: &[&Item]) -> Result<(), Failure> {
+    pub(crate) async fn list_without_file(&mut self, items: &[&Item]) -> Result<(), Failure> {
         let client = self.globals.client();
         let deployments = client
             .deployments()
@@ -98,7 +98,7 @@ impl<'a> Summary<'a> {
     }
 
     /// Returns `code` unless there was an error. `effect` says what the command has done in spite of one.
-    pub fn end(&self, code: u8, effect: &str) -> CommandResult {
+    pub(crate) fn end(&self, code: u8, effect: &str) -> CommandResult {
         if self.globals.json() {
             show::json_line(self)?;
         } else {

@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use records::{JobId, deployments::check_name};
 
-pub use self::report::{differences, print_change};
-pub use self::wait::Wait;
+pub(crate) use self::report::{differences, print_change};
+pub(crate) use self::wait::Wait;
 use super::apply::{Checks, Item, Query, Response, flag};
 use super::job_file::JobFile;
 use super::logs::{self, LogOptions};
@@ -42,7 +42,7 @@ prices.yaml:
 /// Keep a job running through upgrades and failures, with its state.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
-pub enum Deployment {
+pub(crate) enum Deployment {
     /// Create or upgrade a deployment from a YAML file. An equal file changes nothing.
     #[command(mut_arg("dry_run", |flag| flag.conflicts_with("wait")))]
     Apply {
@@ -123,7 +123,7 @@ pub enum Deployment {
 }
 
 #[derive(Debug, Args)]
-pub struct Name {
+pub(crate) struct Name {
     /// Name of the deployment.
     #[arg(value_parser = |name: &str| check_name(name).map(|()| name.to_owned()))]
     name: String,
@@ -131,7 +131,7 @@ pub struct Name {
 
 /// The flags of a command that starts a job.
 #[derive(Debug, Args)]
-pub struct Start {
+pub(crate) struct Start {
     /// Start from this savepoint or retained checkpoint, and not from the deployment's own state.
     #[arg(long, value_name = "PATH", group = "state")]
     from_savepoint: Option<String>,
@@ -193,7 +193,7 @@ fn with_check(name: &str) -> impl Fn(Failure) -> Failure {
 }
 
 impl Deployment {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let client = globals.client();
         match self {
             Self::Apply { file, checks, retry, start } => {

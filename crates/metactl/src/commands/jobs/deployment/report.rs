@@ -23,7 +23,12 @@ fn shortened(note: &str) -> String {
     }
 }
 
-pub fn print_change(globals: &Globals, name: &str, changed: &Changed, dry_run: bool) -> io::Result<()> {
+pub(crate) fn print_change(
+    globals: &Globals,
+    name: &str,
+    changed: &Changed,
+    dry_run: bool,
+) -> io::Result<()> {
     changed.warnings.iter().for_each(|warning| eprintln!("warning: {}", show::plain(warning)));
     if globals.json() {
         return show::json_line(changed);
@@ -46,7 +51,7 @@ pub fn print_change(globals: &Globals, name: &str, changed: &Changed, dry_run: b
 }
 
 /// Prints the old and the new value of each field, and the changed lines of a script.
-pub fn differences(all: &[Difference]) -> io::Result<()> {
+pub(crate) fn differences(all: &[Difference]) -> io::Result<()> {
     for difference in all {
         for (sign, value) in [('-', &difference.old), ('+', &difference.new)] {
             value.iter().try_for_each(|value| {
@@ -58,7 +63,7 @@ pub fn differences(all: &[Difference]) -> io::Result<()> {
     Ok(())
 }
 
-pub fn list(globals: &Globals, list: &Deployments) -> CommandResult {
+pub(crate) fn list(globals: &Globals, list: &Deployments) -> CommandResult {
     for name in &list.unreadable {
         eprintln!("warning: cannot read deployment {}: run metactl doctor", show::plain(name));
     }
@@ -81,7 +86,7 @@ pub fn list(globals: &Globals, list: &Deployments) -> CommandResult {
     show::rows(globals, &shown, &["name", "state", "generation", "engine", "job", "health", "note"], &rows)
 }
 
-pub fn describe(globals: &Globals, details: &DeploymentDetails) -> CommandResult {
+pub(crate) fn describe(globals: &Globals, details: &DeploymentDetails) -> CommandResult {
     show::at_once(|| print_details(globals, details))
 }
 
@@ -173,7 +178,11 @@ fn print_details(globals: &Globals, details: &DeploymentDetails) -> CommandResul
 }
 
 /// Names the last state of a deployment that was `before` its deletion, because no record lists it any more.
-pub async fn deleted(globals: &Globals, name: &str, before: Option<DeploymentDetails>) -> CommandResult {
+pub(crate) async fn deleted(
+    globals: &Globals,
+    name: &str,
+    before: Option<DeploymentDetails>,
+) -> CommandResult {
     let mut last = before.as_ref().and_then(|it| it.savepoints.last()).map(|it| it.path.clone());
     if let Some(job) = before.and_then(|it| it.row.job)
         && let Ok((job, _)) = globals.client().job(&job).await

@@ -9,7 +9,7 @@ use super::{Name, RequestId, report, with_check};
 use crate::{cli::Globals, exit::CommandResult, show};
 
 #[derive(Debug, Args)]
-pub struct Scale {
+pub(crate) struct Scale {
     #[command(flatten)]
     name: Name,
     /// The new parallelism.
@@ -28,7 +28,7 @@ pub struct Scale {
 }
 
 impl Scale {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let (client, name) = (globals.client(), &self.name.name);
         let Some(parallelism) = self.parallelism else {
             let query = self.request_id.add_to(Vec::new(), &"reset-scale");

@@ -15,7 +15,7 @@ use crate::{
 };
 
 #[derive(Debug, Args)]
-pub struct StateOptions {
+pub(crate) struct StateOptions {
     /// Name of a deployment, which may be deleted [default: all deployments and applications]
     #[arg(value_parser = |name: &str| check_name(name).map(|()| name.to_owned()))]
     name: Option<String>,
@@ -32,7 +32,7 @@ pub struct StateOptions {
 }
 
 impl StateOptions {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let (name, older_than) = (self.name.as_deref(), self.older_than.map(duration::format));
         let report = globals.client().state(name, older_than, self.orphans, self.prune).await?;
         report.warnings.iter().for_each(|warning| eprintln!("warning: {}", show::plain(warning)));

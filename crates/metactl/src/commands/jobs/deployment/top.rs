@@ -16,7 +16,7 @@ use crate::{
 const FIGURES: [&str; 6] = ["in/s", "out/s", "lag", "watermark-delay", "busy", "backpressured"];
 
 #[derive(Debug, Args)]
-pub struct Top {
+pub(crate) struct Top {
     /// Name of the deployment [default: one line for each deployment]
     #[arg(value_parser = |name: &str| check_name(name).map(|()| name.to_owned()))]
     name: Option<String>,
@@ -25,7 +25,7 @@ pub struct Top {
 }
 
 impl Top {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let read = async || match &self.name {
             Some(name) => one(globals, name).await,
             None => all(globals).await,

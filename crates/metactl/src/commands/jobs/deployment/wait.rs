@@ -24,7 +24,7 @@ static REQUESTS: Semaphore = Semaphore::const_new(8);
 
 /// The flags that make a command wait.
 #[derive(Debug, Args)]
-pub struct Wait {
+pub(crate) struct Wait {
     /// Wait for the result. Exits 10 if the generation fails or its state is missing, and 4 if the deployment is suspended.
     #[arg(long = "wait", id = "wait")]
     is_on: bool,
@@ -37,13 +37,18 @@ pub struct Wait {
 type Outcome = Option<Result<String, Failure>>;
 
 impl Wait {
-    pub async fn until_healthy(&self, globals: &Globals, name: &str, generation: u32) -> CommandResult {
+    pub(crate) async fn until_healthy(
+        &self,
+        globals: &Globals,
+        name: &str,
+        generation: u32,
+    ) -> CommandResult {
         self.until(globals, name, |details| health(details, generation)).await
     }
 
     /// Waits beside others, `count` in all, until a generation has a verdict. What its job does later is no result of
     /// applying it, and neither is a suspension.
-    pub async fn until_decided(
+    pub(crate) async fn until_decided(
         &self,
         globals: &Globals,
         name: &str,
@@ -66,7 +71,7 @@ impl Wait {
         self.poll(globals, name, count, check).await
     }
 
-    pub async fn until_suspended(&self, globals: &Globals, name: &str) -> CommandResult {
+    pub(crate) async fn until_suspended(&self, globals: &Globals, name: &str) -> CommandResult {
         let check = |details: &DeploymentDetails| match details.row.status {
             Status::Suspending => None,
             Status::Suspended => Some(Ok(format!("it resumes from {}", details.starts_from))),
@@ -75,7 +80,7 @@ impl Wait {
         self.until(globals, name, check).await
     }
 
-    pub async fn until(
+    pub(crate) async fn until(
         &self,
         globals: &Globals,
         name: &str,
@@ -150,7 +155,7 @@ fn health(details: &DeploymentDetails, number: u32) -> Outcome {
     }
 }
 
-pub fn failed(text: String) -> Failure {
+pub(crate) fn failed(text: String) -> Failure {
     Failure::new(JOB_FAILED, text)
 }
 
@@ -167,7 +172,7 @@ fn print_events(details: &DeploymentDetails, known: &mut Option<u64>, prefix: &s
     }
 }
 
-pub async fn until_deleted(globals: &Globals, name: &str) -> Result<(), Failure> {
+pub(crate) async fn until_deleted(globals: &Globals, name: &str) -> Result<(), Failure> {
     let check = |details: &DeploymentDetails| {
         (details.row.status != Status::Deleting)
             .then(|| Err(failed(format!("{}; to skip the savepoint, pass --force", withdrawn(details)))))

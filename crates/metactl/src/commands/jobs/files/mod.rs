@@ -17,7 +17,7 @@ const TRIMMED: &str = "the node has deleted some of this attempt's files to free
 
 /// The arguments that `run files` and `job files` share.
 #[derive(Debug, Args)]
-pub struct FileOptions {
+pub(crate) struct FileOptions {
     /// A file or directory, relative to the working directory [default: the working directory]
     path: Option<WorkPath>,
     /// Attempt number [default: the latest attempt]
@@ -37,7 +37,7 @@ pub struct FileOptions {
     masked: bool,
 }
 
-pub async fn run(globals: &Globals, job: JobId, options: &FileOptions) -> CommandResult {
+pub(crate) async fn run(globals: &Globals, job: JobId, options: &FileOptions) -> CommandResult {
     let dir = WorkDir::new(globals.client(), job, options.attempt).await?;
     let path = options.path.clone().unwrap_or_default();
     match options.to.as_deref() {

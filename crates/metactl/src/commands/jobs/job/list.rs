@@ -29,13 +29,13 @@ const LAYOUT: Layout = Layout {
 /// The flags of `job list`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub struct List {
+pub(crate) struct List {
     #[command(flatten)]
     options: ListOptions,
 }
 
 impl List {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         self.options.print(globals, &LAYOUT, None).await
     }
 }

@@ -53,7 +53,7 @@ const FIELDS: [&str; 17] = [
 /// List, inspect and cancel jobs.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
-pub enum Job {
+pub(crate) enum Job {
     /// List the jobs, newest first.
     List(list::List),
     /// Show a job's state, and why it failed or what it waits for.
@@ -93,7 +93,7 @@ pub enum Job {
 
 /// The flags of `job logs`.
 #[derive(Debug, Args)]
-pub struct Logs {
+pub(crate) struct Logs {
     /// Job id, a unique prefix of it, or a trigger id.
     id: JobName,
     /// The attempt and stream to print.
@@ -102,7 +102,7 @@ pub struct Logs {
 }
 
 impl Job {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let client = globals.client();
         match self {
             Self::List(list) => list.run(globals).await,
@@ -142,7 +142,7 @@ async fn status(globals: &Globals, id: &JobId) -> CommandResult {
 }
 
 /// Stores the request to cancel a job, for `job cancel` and `run cancel`.
-pub async fn cancel(globals: &Globals, id: &JobId, force: bool) -> CommandResult {
+pub(crate) async fn cancel(globals: &Globals, id: &JobId, force: bool) -> CommandResult {
     globals.client().cancel_job(id, force).await?;
     if !globals.json() {
         eprintln!("job {id} is being cancelled: check with metactl job status {id}");

@@ -17,26 +17,26 @@ const MAX_ENTRIES: usize = 1000;
 const MAX_PREFIX_BYTES: usize = 1024;
 
 /// A key and its value.
-pub struct Entry<'a> {
+pub(crate) struct Entry<'a> {
     pub(super) file: &'a Path,
     pub(super) pair: &'a Pair,
 }
 
 impl<'a> Entry<'a> {
-    pub fn key(&self) -> &str {
+    pub(crate) fn key(&self) -> &str {
         &self.pair.key
     }
 
-    pub fn at_line(&self, text: impl Display) -> Failure {
+    pub(crate) fn at_line(&self, text: impl Display) -> Failure {
         Failure::usage(format!("{}:{}: {text}", self.file.display(), self.pair.line))
     }
 
-    pub fn error(&self, text: impl Display) -> Failure {
+    pub(crate) fn error(&self, text: impl Display) -> Failure {
         self.at_line(format_args!("{}: {text}", self.pair.key))
     }
 
     /// `advice` applies to a key of the other level.
-    pub fn unknown(&self, known: &[&str], elsewhere: &[&str], advice: &str) -> Failure {
+    pub(crate) fn unknown(&self, known: &[&str], elsewhere: &[&str], advice: &str) -> Failure {
         let key = self.pair.key.as_str();
         let hint = if elsewhere.contains(&key) {
             advice.to_owned()
@@ -57,7 +57,7 @@ impl<'a> Entry<'a> {
         self.error(format_args!("expected {expected}, found {found}"))
     }
 
-    pub fn text(&self) -> Result<String, Failure> {
+    pub(crate) fn text(&self) -> Result<String, Failure> {
         match &*self.pair.value {
             Node::Scalar(text) if !process_kit::text::trim(text).is_empty() => {
                 Ok(process_kit::text::trim(text).to_owned())
@@ -67,24 +67,24 @@ impl<'a> Entry<'a> {
         }
     }
 
-    pub fn parsed<T: FromStr<Err: Display>>(&self) -> Result<T, Failure> {
+    pub(crate) fn parsed<T: FromStr<Err: Display>>(&self) -> Result<T, Failure> {
         self.text()?.parse().map_err(|error| self.error(error))
     }
 
-    pub fn count(&self) -> Result<u32, Failure> {
+    pub(crate) fn count(&self) -> Result<u32, Failure> {
         let text = self.text()?;
         let count = text.parse().ok().filter(|count| *count > 0);
         count.ok_or_else(|| self.error(format_args!("expected a whole number above 0, found {text:?}")))
     }
 
     /// Returns the index of the value among `names`.
-    pub fn one_of(&self, names: &[&str]) -> Result<usize, Failure> {
+    pub(crate) fn one_of(&self, names: &[&str]) -> Result<usize, Failure> {
         let text = self.text()?;
         let index = names.iter().position(|name| name.eq_ignore_ascii_case(&text));
         index.ok_or_else(|| self.error(format_args!("expected {}, found {text:?}", names.join(" or "))))
     }
 
-    pub fn list(&self) -> Result<Vec<String>, Failure> {
+    pub(crate) fn list(&self) -> Result<Vec<String>, Failure> {
         let text = |item: &Node| match item {
             Node::Scalar(text) => Ok(text.clone()),
             other => {
@@ -101,7 +101,7 @@ impl<'a> Entry<'a> {
         }
     }
 
-    pub fn entries(&self) -> Result<Vec<Entry<'a>>, Failure> {
+    pub(crate) fn entries(&self) -> Result<Vec<Entry<'a>>, Failure> {
         match &*self.pair.value {
             Node::Null => Ok(Vec::new()),
             Node::Map(pairs) => Ok(pairs.iter().map(|pair| Entry { file: self.file, pair }).collect()),
@@ -110,12 +110,12 @@ impl<'a> Entry<'a> {
     }
 
     /// Nested keys are joined with dots, as in Flink's `config.yaml`.
-    pub fn map(&self) -> Result<BTreeMap<String, String>, Failure> {
+    pub(crate) fn map(&self) -> Result<BTreeMap<String, String>, Failure> {
         self.flattened(false)
     }
 
     /// Like [`Self::map`], but a value may be a list.
-    pub fn flink_settings(&self) -> Result<BTreeMap<String, String>, Failure> {
+    pub(crate) fn flink_settings(&self) -> Result<BTreeMap<String, String>, Failure> {
         self.flattened(true)
     }
 
@@ -151,12 +151,12 @@ impl<'a> Entry<'a> {
     }
 
     /// Returns the directory that the paths in the YAML file are relative to.
-    pub fn directory(&self) -> &Path {
+    pub(crate) fn directory(&self) -> &Path {
         self.file.parent().unwrap_or(Path::new(""))
     }
 
     /// Returns the file that `text` names, relative to the YAML file. Without one, `text` must be an id.
-    pub fn local_file(&self, text: &str, is_id: bool) -> Result<Option<PathBuf>, Failure> {
+    pub(crate) fn local_file(&self, text: &str, is_id: bool) -> Result<Option<PathBuf>, Failure> {
         let path = self.directory().join(text);
         match (path.is_file(), is_id) {
             (true, _) => Ok(Some(path)),

@@ -11,8 +11,8 @@ use records::Rejection;
 use records::record::ENV_PREFIX;
 use rest_model::RunRequest;
 
-pub use self::entry::Entry;
-pub use self::text::{documents, read_text};
+pub(crate) use self::entry::Entry;
+pub(crate) use self::text::{documents, read_text};
 use crate::client::packages::Input;
 use crate::exit::Failure;
 
@@ -42,7 +42,7 @@ const RUN_KEYS: [&str; 22] = [
 ];
 
 /// The keys of one kind of file, besides `name`, `team` and `run`.
-pub trait Settings: Default {
+pub(crate) trait Settings: Default {
     /// What the file defines.
     const KIND: &str;
     /// The keys of the top level.
@@ -63,7 +63,7 @@ pub trait Settings: Default {
 
 /// The content of a file.
 #[derive(Debug, Default)]
-pub struct JobFile<S> {
+pub(crate) struct JobFile<S> {
     pub name: String,
     pub team: Option<String>,
     pub settings: S,
@@ -77,11 +77,11 @@ pub struct JobFile<S> {
 
 impl<S: Settings> JobFile<S> {
     /// Reads the file, or stdin for `-`.
-    pub fn read(path: &Path) -> Result<Self, Failure> {
+    pub(crate) fn read(path: &Path) -> Result<Self, Failure> {
         Self::parse(path, &read_text(path, S::KIND)?)
     }
 
-    pub fn parse(path: &Path, text: &str) -> Result<Self, Failure> {
+    pub(crate) fn parse(path: &Path, text: &str) -> Result<Self, Failure> {
         let documents = documents(path, text)?;
         if let Some(second) = documents.get(1) {
             return Err(Entry { file: path, pair: &second[0] }.error(format_args!(
@@ -93,7 +93,7 @@ impl<S: Settings> JobFile<S> {
     }
 
     /// Reads one document of a file.
-    pub fn of(path: &Path, pairs: &[Pair]) -> Result<Self, Failure> {
+    pub(crate) fn of(path: &Path, pairs: &[Pair]) -> Result<Self, Failure> {
         if let Some(pair) = pairs.iter().find(|pair| ["apiVersion", "spec"].contains(&pair.key.as_str())) {
             return Err(Entry { file: path, pair }.at_line(
                 "this is a resource of Kubernetes, such as a FlinkDeployment: write name, and below run mode: application, \
@@ -201,7 +201,7 @@ impl<S: Settings> JobFile<S> {
 }
 
 /// Returns the paths that a document names in `files` and `classpath`, even if it has an error elsewhere.
-pub fn local_inputs(path: &Path, pairs: &[Pair]) -> Vec<PathBuf> {
+pub(crate) fn local_inputs(path: &Path, pairs: &[Pair]) -> Vec<PathBuf> {
     let runs = pairs.iter().filter(|pair| pair.key == "run").map(|pair| Entry { file: path, pair });
     let mut inputs = Vec::new();
     for entry in runs.flat_map(|run| run.entries().unwrap_or_default()) {

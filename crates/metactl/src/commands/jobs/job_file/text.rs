@@ -11,7 +11,7 @@ use crate::exit::Failure;
 const MAX_BYTES: usize = 64 << 10;
 
 /// Reads the file, or stdin for `-`. `kind` is what it defines.
-pub fn read_text(path: &Path, kind: &str) -> Result<String, Failure> {
+pub(crate) fn read_text(path: &Path, kind: &str) -> Result<String, Failure> {
     let mut bytes = Vec::new();
     let limit = MAX_BYTES as u64 + 1;
     let read = match path.to_str() {
@@ -26,7 +26,7 @@ pub fn read_text(path: &Path, kind: &str) -> Result<String, Failure> {
 }
 
 /// Returns the keys of each document that has any.
-pub fn documents(path: &Path, text: &str) -> Result<Vec<Vec<Pair>>, Failure> {
+pub(crate) fn documents(path: &Path, text: &str) -> Result<Vec<Vec<Pair>>, Failure> {
     let syntax = |error: ScanError| {
         let line = error.marker().line();
         // Text that is copied from a web page has them.

@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// What to follow.
 #[derive(Debug, Clone, Copy)]
-pub enum Follow {
+pub(crate) enum Follow {
     /// One stream, to stdout: of the given attempt, or else from the attempt on that was the latest at `since_ms`, or
     /// is the latest now.
     One { source: Source, attempt: Option<u32>, since_ms: Option<u64> },
@@ -32,7 +32,7 @@ pub enum Follow {
 }
 
 /// Prints output as it appears, until no more will come.
-pub async fn follow(globals: &Globals, id: &JobId, what: Follow) -> Result<(), Failure> {
+pub(crate) async fn follow(globals: &Globals, id: &JobId, what: Follow) -> Result<(), Failure> {
     let (scope, changes) = (Scope::default().and_key(&JobKey::new(id)), globals.client().changes()?);
     let mut view = globals.client().load(scope.clone()).await?;
     let mut follower = Follower { globals, id, what, attempt: None, streams: Vec::new() };
@@ -55,7 +55,7 @@ pub async fn follow(globals: &Globals, id: &JobId, what: Follow) -> Result<(), F
 }
 
 /// Prints the output that exists now.
-pub async fn print_once(globals: &Globals, id: &JobId, what: Follow) -> Result<(), Failure> {
+pub(crate) async fn print_once(globals: &Globals, id: &JobId, what: Follow) -> Result<(), Failure> {
     let view = globals.client().load(Scope::default().and_key(&JobKey::new(id))).await?;
     let mut follower = Follower { globals, id, what, attempt: None, streams: Vec::new() };
     let _ = follower.print_available(&find_job(&view, id)?, true).await?;

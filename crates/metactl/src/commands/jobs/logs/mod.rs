@@ -19,7 +19,7 @@ use crate::{
 
 /// The flags that `job logs` and `run logs` share.
 #[derive(Debug, Args)]
-pub struct LogOptions {
+pub(crate) struct LogOptions {
     /// Attempt number [default: the latest attempt]
     #[arg(long)]
     attempt: Option<u32>,
@@ -38,7 +38,7 @@ pub struct LogOptions {
 }
 
 /// Prints the output of one attempt or, with `--follow` or `--since`, of all attempts from that one on.
-pub async fn print(globals: &Globals, id: &JobId, options: &LogOptions) -> CommandResult {
+pub(crate) async fn print(globals: &Globals, id: &JobId, options: &LogOptions) -> CommandResult {
     let id = &match &options.process {
         Some(name) => job_of_process(globals, id, name).await?,
         None => id.clone(),
@@ -85,6 +85,6 @@ async fn job_of_process(globals: &Globals, id: &JobId, name: &str) -> Result<Job
 }
 
 /// Copies the stdout and stderr of every attempt to this process's own, until the job ends or its main() fails.
-pub async fn attach(globals: &Globals, id: &JobId) -> Result<(), Failure> {
+pub(crate) async fn attach(globals: &Globals, id: &JobId) -> Result<(), Failure> {
     follow::follow(globals, id, Follow::Both).await
 }

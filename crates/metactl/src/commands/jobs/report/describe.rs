@@ -29,7 +29,7 @@ use crate::{
 const TAIL_LINES: usize = 15;
 
 /// Describes a job and its run. `name` is the trigger id to use if the job's record is gone.
-pub async fn describe(globals: &Globals, id: &JobId, name: &TriggerId) -> CommandResult {
+pub(crate) async fn describe(globals: &Globals, id: &JobId, name: &TriggerId) -> CommandResult {
     let (trigger, report) = globals.client().job_with_run(id, name).await?;
     let submission = Submission::of(&report);
     let failed = LastFailure::of(&report);

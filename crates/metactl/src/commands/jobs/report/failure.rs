@@ -8,7 +8,7 @@ use super::fields::print_indented;
 use crate::{client::Report, show};
 
 /// Why a job or an attempt ended.
-pub struct Cause {
+pub(crate) struct Cause {
     /// The class and the exit code or signal, such as `MAIN_FAILED, exit code 3`.
     pub headline: String,
     /// The message, which is usually the end of stderr.
@@ -17,7 +17,7 @@ pub struct Cause {
 
 impl Cause {
     /// Converts the stored form.
-    pub fn of(exit: &Exit) -> Self {
+    pub(crate) fn of(exit: &Exit) -> Self {
         let parts = [
             exit.class.clone(),
             exit.code.map(|code| format!("exit code {code}")),
@@ -27,7 +27,7 @@ impl Cause {
     }
 
     /// Prints the cause as the field `name`, with its message below.
-    pub fn print(&self, name: &str) -> io::Result<()> {
+    pub(crate) fn print(&self, name: &str) -> io::Result<()> {
         show::line(format!("{name}: {}", show::one_line(&self.headline)).trim_end())?;
         print_indented(self.text.lines())
     }
@@ -35,7 +35,7 @@ impl Cause {
 
 impl Report {
     /// Returns why the job or its main() failed. A cancellation is not a failure.
-    pub fn cause(&self) -> Option<Cause> {
+    pub(crate) fn cause(&self) -> Option<Cause> {
         if let Some(job) = self.job.as_ref().map(|job| &job.job) {
             let exit = job.exit.as_ref().filter(|_| job.state == JobState::Failed);
             return exit.or_else(|| job.main_failure()).map(Cause::of);

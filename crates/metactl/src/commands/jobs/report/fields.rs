@@ -8,7 +8,7 @@ use crate::show::{self, Tone};
 
 /// Prints the fields `names` of an object as `name: value`, and omits those that are null or empty. Scripts match these
 /// lines, so the values are not aligned.
-pub fn print_fields(object: &Value, names: &[&str]) -> io::Result<()> {
+pub(crate) fn print_fields(object: &Value, names: &[&str]) -> io::Result<()> {
     for name in names {
         let text = text_of(&object[name]);
         if !text.is_empty() {
@@ -19,7 +19,7 @@ pub fn print_fields(object: &Value, names: &[&str]) -> io::Result<()> {
 }
 
 /// Returns each entry as `KEY=VALUE`.
-pub fn pairs(map: &BTreeMap<String, String>) -> Vec<String> {
+pub(crate) fn pairs(map: &BTreeMap<String, String>) -> Vec<String> {
     map.iter().map(|(key, value)| format!("{key}={value}")).collect()
 }
 
@@ -34,12 +34,12 @@ fn text_of(value: &Value) -> String {
 }
 
 /// Prints a program's text, indented. Tabs become spaces, so that a stack trace keeps its form.
-pub fn print_indented<'a>(mut lines: impl Iterator<Item = &'a str>) -> io::Result<()> {
+pub(crate) fn print_indented<'a>(mut lines: impl Iterator<Item = &'a str>) -> io::Result<()> {
     lines.try_for_each(|line| show::line(format!("  {}", line.replace('\t', "    ")).trim_end()))
 }
 
 /// Prints the section with a run's script or with the `error` of reading it, or nothing for a JAR.
-pub fn print_script(text: Option<&str>, error: Option<&str>) -> io::Result<()> {
+pub(crate) fn print_script(text: Option<&str>, error: Option<&str>) -> io::Result<()> {
     if text.or(error).is_none() {
         return Ok(());
     }

@@ -7,7 +7,7 @@ mod submission;
 mod summary;
 mod verdict;
 
-pub use self::{
+pub(crate) use self::{
     describe::describe,
     failure::Cause,
     fields::{pairs, print_fields, print_indented, print_script},
@@ -15,7 +15,7 @@ pub use self::{
 };
 
 /// Describes one problem of a deployment in one line.
-pub fn unhealthy_deployment(name: &str, problem: &records::record::Problem) -> String {
+pub(crate) fn unhealthy_deployment(name: &str, problem: &records::record::Problem) -> String {
     crate::show::one_line(&format!(
         "deployment {name} is unhealthy: {}",
         problem.describe(crate::show::now_ms())

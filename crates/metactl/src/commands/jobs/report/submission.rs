@@ -19,7 +19,7 @@ use crate::{
 /// The first section of `describe`.
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Submission {
+pub(crate) struct Submission {
     created_by: Option<String>,
     /// The user who triggered or backfilled a schedule's run.
     started_by: Option<String>,
@@ -45,7 +45,7 @@ pub struct Submission {
 }
 
 impl Submission {
-    pub fn of(report: &Report) -> Self {
+    pub(crate) fn of(report: &Report) -> Self {
         let (mut submission, extra) = match (&report.job, &report.run, &report.token) {
             (Some(job), _, _) => (Self::of_job(&job.job), &job.job.extra),
             (None, Some(run), _) => {
@@ -76,7 +76,7 @@ impl Submission {
     }
 
     /// False if a dispatcher has withheld the run's inputs from this user.
-    pub fn has_inputs(&self) -> bool {
+    pub(crate) fn has_inputs(&self) -> bool {
         self.arguments.is_some()
     }
 
@@ -120,7 +120,7 @@ impl Submission {
     }
 
     /// Prints the fields that have a value, aligned. Each item of a list gets a line.
-    pub fn print(&self, trigger: &TriggerId, report: &Report) -> io::Result<()> {
+    pub(crate) fn print(&self, trigger: &TriggerId, report: &Report) -> io::Result<()> {
         let one = |value: Option<String>| Vec::from_iter(value);
         let when = |at: u64| format!("{} ({} ago)", show::time(at), show::age(at));
         let jar = match (&self.jar, &self.program) {

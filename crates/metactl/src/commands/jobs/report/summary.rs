@@ -14,7 +14,7 @@ use crate::show::Timestamp;
 /// A run.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct RunSummary<'a> {
+pub(crate) struct RunSummary<'a> {
     trigger: &'a TriggerId,
     status: &'static str,
     job: &'a JobId,
@@ -58,7 +58,7 @@ enum Details<'a> {
 }
 
 impl<'a> RunSummary<'a> {
-    pub fn new(trigger: &'a TriggerId, state: &'a RunState, owner: Option<&'a str>) -> Self {
+    pub(crate) fn new(trigger: &'a TriggerId, state: &'a RunState, owner: Option<&'a str>) -> Self {
         let details = match &state.run {
             Some(run) => Details::Retained {
                 phase: state.phase(),
@@ -95,7 +95,7 @@ impl<'a> RunSummary<'a> {
 /// A job.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct JobSummary<'a> {
+pub(crate) struct JobSummary<'a> {
     job: &'a JobId,
     name: &'a str,
     state: JobState,
@@ -119,7 +119,7 @@ pub struct JobSummary<'a> {
 }
 
 impl<'a> JobSummary<'a> {
-    pub fn new(seen: &'a JobView, waiting: Option<String>) -> Self {
+    pub(crate) fn new(seen: &'a JobView, waiting: Option<String>) -> Self {
         let job = &seen.job.value;
         Self {
             job: &seen.id,

@@ -17,7 +17,7 @@ use crate::{
 
 /// The first line of `status` and `describe`. It holds no age, so it changes only when the records do.
 #[derive(Debug, Serialize)]
-pub struct Headline {
+pub(crate) struct Headline {
     /// The job's state. Without a readable job, it is what the run's result shows.
     state: &'static str,
     reason: String,
@@ -27,7 +27,7 @@ pub struct Headline {
 
 impl Headline {
     /// Prints the verdict to stdout, in colour on a terminal.
-    pub fn print(&self) -> io::Result<()> {
+    pub(crate) fn print(&self) -> io::Result<()> {
         let tone = if self.is_failure { Some(Tone::Bad) } else { Tone::of_state(self.state) };
         show::toned_line("", tone.or(Some(Tone::Strong)), self.state, format_args!(": {}", self.reason))
     }
@@ -41,7 +41,7 @@ impl fmt::Display for Headline {
 
 impl Report {
     /// Returns the state and its reason.
-    pub fn verdict(&self) -> Headline {
+    pub(crate) fn verdict(&self) -> Headline {
         let (state, reason) = match (&self.job, &self.timeline) {
             (Some(job), Some(timeline)) => (job.state().as_str(), self.reason(job, timeline)),
             _ => self.without_job(),

@@ -36,7 +36,7 @@ const AMBIGUOUS_SHORT_WITH_VALUE: &str = "Ccops";
 
 /// The words from the JAR on. They are one argument, so that clap looks for no flag among them.
 #[derive(Debug, Args)]
-pub struct Program {
+pub(crate) struct Program {
     /// Local JAR file to upload, or the id of an uploaded JAR, and then the arguments of main(). All flags of metactl come
     /// before the JAR. Put -- after the JAR if the program's first argument is also a flag of metactl. To run a class
     /// of a package, give -c and -C, omit the JAR, and put -- before the arguments.
@@ -53,7 +53,7 @@ pub struct Program {
 impl Program {
     /// Drops the `--` after the JAR, and rejects an ambiguous command line. `line` is what clap has parsed.
     /// With `may_lack_jar`, a `--` before all words means that there is no JAR.
-    pub fn separate(&mut self, line: &[OsString], may_lack_jar: bool) -> Result<(), Error> {
+    pub(crate) fn separate(&mut self, line: &[OsString], may_lack_jar: bool) -> Result<(), Error> {
         let before = Vec::from_iter(line[..line.len() - self.words.len()].iter().map(lossy));
         before.iter().find_map(|word| java_option(word)).map_or(Ok(()), Err)?;
         if self.words.is_empty() || before.last().is_some_and(|word| word == "--") {
@@ -68,17 +68,17 @@ impl Program {
         Ok(())
     }
 
-    pub fn jar(&self) -> Option<&str> {
+    pub(crate) fn jar(&self) -> Option<&str> {
         self.words.first().map(String::as_str).filter(|_| !self.lacks_jar)
     }
 
-    pub fn arguments(&self) -> &[String] {
+    pub(crate) fn arguments(&self) -> &[String] {
         &self.words[usize::from(self.jar().is_some())..]
     }
 
     /// Returns a warning if an argument looks like a misplaced flag. A misplaced `--trigger-id` would let each retry
     /// start another job.
-    pub fn warning(&self) -> Option<String> {
+    pub(crate) fn warning(&self) -> Option<String> {
         if self.is_separated || !self.arguments().iter().any(|word| word.starts_with('-')) {
             return None;
         }
@@ -128,7 +128,7 @@ impl Program {
 }
 
 /// Replaces clap's error about an unknown flag of `run submit`, if that flag is an option of `java`.
-pub fn explain_java_option(error: Error, line: &[OsString]) -> Error {
+pub(crate) fn explain_java_option(error: Error, line: &[OsString]) -> Error {
     let unknown = error.get(ContextKind::InvalidArg).filter(|_| error.kind() == ErrorKind::UnknownArgument);
     let Some(unknown) = unknown.map(ToString::to_string) else { return error };
     let words = line.iter().map(lossy).skip_while(|word| word != "run").skip_while(|word| word != "submit");

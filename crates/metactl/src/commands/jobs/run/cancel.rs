@@ -38,7 +38,7 @@ const MAX_UNAVAILABLE: usize = 2 * CONCURRENCY;
 /// The arguments of `run cancel`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Cancel {
+pub(crate) struct Cancel {
     /// Trigger id of the run, or the id of its job or a unique prefix of that. Omit it to select runs by filters.
     #[arg(conflicts_with_all = ["status", "state", "labels", "submitter", "node", "since", "until", "dry_run"])]
     trigger: Option<JobName>,
@@ -83,7 +83,7 @@ enum Outcome {
 }
 
 impl Cancel {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         if let Some(trigger) = &self.trigger {
             let id = trigger.job_of_run(globals.client(), SHORT_PREFIX).await?;
             return job::cancel(globals, &id, self.force).await;

@@ -20,7 +20,7 @@ use crate::{
 
 /// The arguments of `run delete`.
 #[derive(Debug, Args)]
-pub struct Delete {
+pub(crate) struct Delete {
     /// Trigger id of the run, or the id of its job or a unique prefix of that.
     trigger: JobName,
     /// Delete the run although its job is running. The job goes on, and only `job list` shows it.
@@ -37,7 +37,7 @@ enum Effect {
 }
 
 impl Delete {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         match self.delete(globals, self.trigger.as_trigger()).await {
             // The name is resolved second, because a run whose record is damaged must be deletable.
             Err(failure) if failure.code == NOT_FOUND && self.trigger.is_prefix() => {

@@ -30,14 +30,14 @@ const LAYOUT: Layout = Layout {
 /// The filter that runs have in addition to those of jobs.
 #[derive(Debug, Args)]
 #[group(skip)]
-pub struct StatusFilter {
+pub(crate) struct StatusFilter {
     /// Select by the run's status. A run completes when its job is created, and is listed as STARTED until that job ends.
     #[arg(long, value_parser = ["IN_PROGRESS", "COMPLETED"], ignore_case = true)]
     status: Option<String>,
 }
 
 impl StatusFilter {
-    pub fn is_completed(&self) -> Option<bool> {
+    pub(crate) fn is_completed(&self) -> Option<bool> {
         self.status.as_ref().map(|status| status.eq_ignore_ascii_case("COMPLETED"))
     }
 }
@@ -45,7 +45,7 @@ impl StatusFilter {
 /// The flags of `run list`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub struct List {
+pub(crate) struct List {
     #[command(flatten)]
     status: StatusFilter,
     #[command(flatten)]
@@ -53,7 +53,7 @@ pub struct List {
 }
 
 impl List {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         self.options.print(globals, &LAYOUT, self.status.is_completed()).await
     }
 }

@@ -16,7 +16,7 @@ use std::time::Duration;
 use clap::Subcommand;
 use records::TriggerId;
 
-pub use self::arguments::explain_java_option;
+pub(crate) use self::arguments::explain_java_option;
 use self::{progress::Events, submit::Submit, wait::wait};
 use super::{
     files::{self, FileOptions},
@@ -71,7 +71,7 @@ const FIELDS: [&str; 19] = [
 /// Submit and manage runs. A run is a request to start a JAR, and creates one job.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
-pub enum Run {
+pub(crate) enum Run {
     /// Submit a JAR and print the run's trigger id.
     Submit(Box<Submit>),
     /// List the runs, newest first.
@@ -119,7 +119,7 @@ pub enum Run {
 }
 
 impl Run {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let client = globals.client();
         match self {
             Self::Submit(submit) => Box::pin(submit.run(globals)).await,

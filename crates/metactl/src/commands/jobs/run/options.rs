@@ -9,7 +9,7 @@ use crate::exit::Failure;
 
 /// The flags that are fields of [`RunOptions`].
 #[derive(Debug, Args)]
-pub struct Options {
+pub(crate) struct Options {
     /// Label the run, so that lists can filter by it. May be repeated, up to 16 times.
     #[arg(long = "label", value_name = "KEY=VALUE")]
     labels: Vec<String>,
@@ -48,7 +48,7 @@ pub struct Options {
 
 impl Options {
     /// Returns the options. They are validated here, so that an error comes before the JAR's upload.
-    pub fn parse(&self) -> Result<RunOptions, Failure> {
+    pub(crate) fn parse(&self) -> Result<RunOptions, Failure> {
         let mut options = RunOptions::from(Labels::parse(&self.labels)?);
         (options.mode, options.flink_version) = (self.mode, self.flink_version.clone());
         options.standby = self.standby;

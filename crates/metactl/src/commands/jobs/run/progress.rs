@@ -19,7 +19,7 @@ const STEPS: [EventKind; 4] =
 
 /// Which events of the timeline to print.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Events {
+pub(crate) enum Events {
     /// All of them, for a run that was just submitted.
     All,
     /// Those that happen during the wait.
@@ -29,7 +29,7 @@ pub enum Events {
 }
 
 /// Prints events as they happen, and what the job waits for.
-pub struct RunProgress {
+pub(crate) struct RunProgress {
     events: Events,
     progress: RefCell<Progress>,
     /// The texts of the previous report's events, or `None` before the first. A step that is retried is printed once.
@@ -40,7 +40,7 @@ pub struct RunProgress {
 }
 
 impl RunProgress {
-    pub fn new(events: Events) -> Self {
+    pub(crate) fn new(events: Events) -> Self {
         Self {
             events,
             progress: RefCell::new(Progress::new()),
@@ -51,7 +51,7 @@ impl RunProgress {
     }
 
     /// Prints what has changed since the previous report.
-    pub fn update(&self, report: &Report) {
+    pub(crate) fn update(&self, report: &Report) {
         let events = report.timeline.as_ref().map_or(&[][..], |timeline| &timeline.events);
         let mut seen = self.seen.take().unwrap_or_else(|| match self.events {
             Events::All => HashSet::new(),
@@ -80,7 +80,7 @@ impl RunProgress {
     }
 
     /// Prints each lasting wait reason, because not all of them are events. It never returns.
-    pub async fn print_wait_reasons<T>(&self) -> T {
+    pub(crate) async fn print_wait_reasons<T>(&self) -> T {
         let mut reasons = self.reason.subscribe();
         loop {
             let reason = reasons.borrow_and_update().clone();

@@ -13,7 +13,7 @@ use crate::{
 
 /// The flags of both commands. The request continues if the command is interrupted.
 #[derive(Debug, Args)]
-pub struct Savepoint {
+pub(crate) struct Savepoint {
     /// Trigger id of the run, or the id of its job or a unique prefix of that.
     trigger: JobName,
     /// Directory in which to create the savepoint [default: that of the Flink cluster]
@@ -24,7 +24,7 @@ pub struct Savepoint {
 }
 
 impl Savepoint {
-    pub async fn run(self, globals: &Globals, stops: bool) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals, stops: bool) -> CommandResult {
         let client = globals.client();
         let job = self.trigger.job_of_run(client, LONG_PREFIX).await?;
         let id = self.request_id.of(&(stops, &self.dir));

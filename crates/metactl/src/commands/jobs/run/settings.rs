@@ -9,7 +9,7 @@ use crate::exit::Failure;
 
 /// The flags that configure a run.
 #[derive(Debug, Args)]
-pub struct Settings {
+pub(crate) struct Settings {
     /// Set a key of the run's configuration; for example, -D env.java.opts.all=-Xmx1g sets JVM options. Under engine
     /// `process`, a key that is not Metastore's sets a system property, as with `java -D`. May be repeated.
     #[arg(short = 'D', value_name = "KEY=VALUE")]
@@ -22,7 +22,7 @@ pub struct Settings {
 
 impl Settings {
     /// Returns the configuration. The last value of a key wins. The dispatcher validates names and values.
-    pub fn configuration(&self) -> Result<BTreeMap<String, String>, Failure> {
+    pub(crate) fn configuration(&self) -> Result<BTreeMap<String, String>, Failure> {
         let mut configuration = BTreeMap::new();
         for text in &self.define {
             let pair = text.split_once('=').filter(|(key, _)| !key.trim().is_empty());

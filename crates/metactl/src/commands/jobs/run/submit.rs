@@ -25,7 +25,7 @@ use crate::{
 /// The flags of `run submit`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Submit {
+pub(crate) struct Submit {
     #[command(flatten)]
     pub program: Program,
     /// Class whose main() to run. Without a JAR, it is a class of one of the packages of -C [default: from the JAR's manifest]
@@ -65,11 +65,11 @@ pub struct Submit {
 
 impl Submit {
     /// Tells the JAR from the program's arguments. `line` is what clap has parsed.
-    pub fn separate_program(&mut self, line: &[OsString]) -> Result<(), clap::Error> {
+    pub(crate) fn separate_program(&mut self, line: &[OsString]) -> Result<(), clap::Error> {
         self.program.separate(line, self.class.is_some() && !self.class_path.is_empty())
     }
 
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         if let Some(warning) = self.program.warning() {
             eprintln!("warning: {warning}");
         }

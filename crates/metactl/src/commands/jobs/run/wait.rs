@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Waits with progress on stderr, then prints the run's status. Returns the exit code of the job's end.
-pub async fn wait(
+pub(crate) async fn wait(
     globals: &Globals,
     trigger: &TriggerId,
     timeout: Option<Duration>,
@@ -44,7 +44,7 @@ pub async fn wait(
 }
 
 /// Waits while it copies the job's output. The verdict goes to stderr, because stdout is the job's.
-pub async fn follow(globals: &Globals, trigger: &TriggerId) -> CommandResult {
+pub(crate) async fn follow(globals: &Globals, trigger: &TriggerId) -> CommandResult {
     let id = globals.client().job_id(trigger).await?;
     let output = async {
         match logs::attach(globals, &id).await {

@@ -15,7 +15,7 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
-pub struct Backfill {
+pub(crate) struct Backfill {
     #[command(flatten)]
     action: Action,
     #[command(flatten)]
@@ -35,7 +35,7 @@ pub struct Backfill {
 }
 
 impl Backfill {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let Action { name: Name { name }, request_id } = self.action;
         let max_active = ("max-active", self.max_active.map(|max| max.to_string()));
         let options = [flag("failed", self.failed), flag("rerun", self.rerun), max_active];

@@ -39,7 +39,7 @@ nightly.yaml:
 /// Start a run at each due time of a cron expression.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
-pub enum Schedule {
+pub(crate) enum Schedule {
     /// Create or change a schedule from a YAML file. An equal file changes nothing.
     Apply {
         /// The schedule's file, or - for stdin.
@@ -104,7 +104,7 @@ pub enum Schedule {
 }
 
 #[derive(Debug, Args)]
-pub struct Name {
+pub(crate) struct Name {
     /// Name of the schedule.
     #[arg(value_parser = |name: &str| check_name(name).map(|()| name.to_owned()))]
     name: String,
@@ -112,7 +112,7 @@ pub struct Name {
 
 /// A range of due times.
 #[derive(Debug, Args)]
-pub struct Range {
+pub(crate) struct Range {
     /// The first due time to include: a date in the schedule's time zone, or an RFC 3339 time.
     #[arg(long, value_name = "TIME", requires = "to")]
     from: Option<String>,
@@ -134,7 +134,7 @@ fn flag(name: &'static str, is_set: bool) -> (&'static str, Option<String>) {
 
 /// The arguments of an action that starts runs.
 #[derive(Debug, Args)]
-pub struct Action {
+pub(crate) struct Action {
     #[command(flatten)]
     name: Name,
     #[command(flatten)]
@@ -142,7 +142,7 @@ pub struct Action {
 }
 
 impl Schedule {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         match self {
             Self::Apply { file, checks } => Box::pin(apply(globals, &file, &checks)).await,
             Self::List => report::list(globals, &globals.client().schedules().await?),
@@ -231,7 +231,7 @@ async fn apply(globals: &Globals, path: &Path, checks: &Checks) -> CommandResult
     Ok(OK)
 }
 
-pub fn print_change(
+pub(crate) fn print_change(
     globals: &Globals,
     name: &str,
     changed: &ScheduleChanged,

@@ -15,7 +15,7 @@ use crate::{
     show::{self, Tone},
 };
 
-pub fn list(globals: &Globals, list: &Schedules) -> CommandResult {
+pub(crate) fn list(globals: &Globals, list: &Schedules) -> CommandResult {
     for name in &list.unreadable {
         eprintln!("warning: cannot read schedule {}: run metactl doctor", show::plain(name));
     }
@@ -40,7 +40,7 @@ pub fn list(globals: &Globals, list: &Schedules) -> CommandResult {
     )
 }
 
-pub fn describe(globals: &Globals, details: &ScheduleDetails) -> CommandResult {
+pub(crate) fn describe(globals: &Globals, details: &ScheduleDetails) -> CommandResult {
     show::at_once(|| print_details(globals, details))
 }
 
@@ -121,7 +121,7 @@ fn print_due_times(title: &str, due_times: &[DueTimes], earlier_failures: u64) -
 }
 
 /// Says on stderr why a triggered run has not been admitted.
-pub async fn if_waiting(globals: &Globals, name: &str, trigger: Option<&TriggerId>) {
+pub(crate) async fn if_waiting(globals: &Globals, name: &str, trigger: Option<&TriggerId>) {
     let Ok(details) = globals.client().schedule(name).await else { return };
     let is_admitted = details.history.iter().any(|entry| entry.trigger_id.as_ref() == trigger);
     if let Some(reason) = details.row.waiting.or(details.row.problem).filter(|_| !is_admitted) {

@@ -6,7 +6,7 @@ use crate::exit::Failure;
 
 /// A failed call to one of the two stores. There is no conversion from [`KvError`], so each call must name its store.
 #[derive(Debug)]
-pub enum Fault {
+pub(crate) enum Fault {
     /// The source failed.
     Source(KvError),
     /// The target failed.

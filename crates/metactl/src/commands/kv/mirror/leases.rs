@@ -19,7 +19,7 @@ const EXISTS: i32 = 9;
 const MIN_TTL: Duration = Duration::from_secs(2);
 
 /// The leases that the mirror keeps alive in the target.
-pub struct Leases {
+pub(crate) struct Leases {
     globals: Globals,
     source: EtcdKv,
     target: EtcdKv,
@@ -31,12 +31,12 @@ pub struct Leases {
 
 impl Leases {
     /// Creates an empty set. `globals` are the connection settings of the source.
-    pub fn new(globals: Globals, source: EtcdKv, target: EtcdKv) -> Self {
+    pub(crate) fn new(globals: Globals, source: EtcdKv, target: EtcdKv) -> Self {
         Self { globals, source, target, known: BTreeSet::new(), renewals: JoinSet::new() }
     }
 
     /// Makes sure that lease `id` exists in the target and returns `id`. Returns 0 if it has expired in the source.
-    pub async fn ensure(&mut self, id: LeaseId) -> Result<LeaseId, Fault> {
+    pub(crate) async fn ensure(&mut self, id: LeaseId) -> Result<LeaseId, Fault> {
         while let Some(ended) = self.renewals.try_join_next() {
             if let Ok(ended) = ended {
                 self.known.remove(&ended);

@@ -43,7 +43,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Copy keys from etcd or another Metastore into this store, and replicate their changes.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Mirror {
+pub(crate) struct Mirror {
     #[command(flatten)]
     source: Source,
     /// Mirror only the keys with this prefix, which must not be empty [default: all keys]
@@ -70,7 +70,7 @@ struct Copy {
 }
 
 impl Mirror {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         if self.prefix.as_deref() == Some("") {
             return Err(Failure::usage(
                 "--prefix is empty: pass a prefix, or omit the flag to mirror all keys",

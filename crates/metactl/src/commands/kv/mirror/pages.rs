@@ -12,7 +12,7 @@ use super::Key;
 const PAGE: i64 = 1000;
 
 /// A cursor over the keys of a range.
-pub struct Content {
+pub(crate) struct Content {
     kv: EtcdKv,
     range: KeyRange,
     revision: Revision,
@@ -23,22 +23,22 @@ pub struct Content {
 
 impl Content {
     /// Reads at the revision that is current at the first request.
-    pub fn new(kv: EtcdKv, range: KeyRange) -> Self {
+    pub(crate) fn new(kv: EtcdKv, range: KeyRange) -> Self {
         Self::at(kv, range, 0)
     }
 
     /// Reads at `revision`.
-    pub fn at(kv: EtcdKv, range: KeyRange, revision: Revision) -> Self {
+    pub(crate) fn at(kv: EtcdKv, range: KeyRange, revision: Revision) -> Self {
         Self { kv, range, revision, page: Vec::new().into_iter(), last: None, is_over: false }
     }
 
     /// Returns the revision that is being read, or 0 if it is not known yet.
-    pub fn revision(&self) -> Revision {
+    pub(crate) fn revision(&self) -> Revision {
         self.revision
     }
 
     /// Returns the next key, and fetches another page if needed.
-    pub async fn next(&mut self) -> Result<Option<Arc<KeyValue>>, KvError> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Arc<KeyValue>>, KvError> {
         loop {
             if let Some(kv) = self.page.next() {
                 self.last = Some(kv.key.clone());
@@ -66,7 +66,7 @@ impl Content {
 
 /// A summary of a range, for comparing two stores.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Digest {
+pub(crate) struct Digest {
     /// Number of keys.
     pub keys: u64,
     /// The BLAKE3 hash of all length-prefixed keys and values, in hexadecimal.
@@ -74,7 +74,7 @@ pub struct Digest {
 }
 
 /// Reads the whole range and hashes it.
-pub async fn digest(mut content: Content) -> Result<Digest, KvError> {
+pub(crate) async fn digest(mut content: Content) -> Result<Digest, KvError> {
     let (mut keys, mut hash) = (0, blake3::Hasher::new());
     while let Some(kv) = content.next().await? {
         keys += 1;
@@ -86,13 +86,13 @@ pub async fn digest(mut content: Content) -> Result<Digest, KvError> {
 }
 
 /// Counts the keys in `range` without reading them.
-pub async fn count(kv: &EtcdKv, range: &KeyRange) -> Result<i64, KvError> {
+pub(crate) async fn count(kv: &EtcdKv, range: &KeyRange) -> Result<i64, KvError> {
     let request = RangeRequest { range: range.clone(), count_only: true, ..RangeRequest::default() };
     Ok(kv.range(request).await?.value.count)
 }
 
 /// Returns the prefix of a kind that has a record in `range`, unless the range names the records' owner.
-pub async fn find_records(kv: &EtcdKv, range: &KeyRange) -> Result<Option<&'static str>, KvError> {
+pub(crate) async fn find_records(kv: &EtcdKv, range: &KeyRange) -> Result<Option<&'static str>, KvError> {
     for overlap in overlaps_of_range(range) {
         let mut content = Content::new(kv.clone(), overlap.range.clone());
         while let Some(found) = content.next().await? {
@@ -105,7 +105,7 @@ pub async fn find_records(kv: &EtcdKv, range: &KeyRange) -> Result<Option<&'stat
 }
 
 /// Returns the store's current revision.
-pub async fn revision(kv: &EtcdKv) -> Result<Revision, KvError> {
+pub(crate) async fn revision(kv: &EtcdKv) -> Result<Revision, KvError> {
     let nothing = RangeRequest { count_only: true, ..RangeRequest::get("\0") };
     Ok(kv.range(nothing).await?.revision)
 }

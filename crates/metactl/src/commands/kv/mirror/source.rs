@@ -14,7 +14,7 @@ use crate::{
 
 /// The address of the source, and the credentials for it.
 #[derive(Debug, Args)]
-pub struct Source {
+pub(crate) struct Source {
     /// Comma-separated client endpoints of the source store.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = store_endpoint)]
     #[arg(required_unless_present = "from_context")]
@@ -44,7 +44,7 @@ pub struct Source {
 
 impl Source {
     /// Loads the source's settings. Fails if the TLS handshake with either store fails.
-    pub async fn connect(self, target: &Globals) -> Result<Globals, Failure> {
+    pub(crate) async fn connect(self, target: &Globals) -> Result<Globals, Failure> {
         let mut settings = Settings {
             flag_prefix: "from-",
             context: Some(self.from_context.unwrap_or_default()),

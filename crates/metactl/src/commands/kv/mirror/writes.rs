@@ -17,7 +17,7 @@ const MAX_BYTES: usize = 256 << 10;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The pending batch of writes to the target.
-pub struct Writes {
+pub(crate) struct Writes {
     target: EtcdKv,
     ops: Vec<Op>,
     keys: BTreeSet<Key>,
@@ -26,23 +26,23 @@ pub struct Writes {
 
 impl Writes {
     /// Starts with an empty batch.
-    pub fn new(target: EtcdKv) -> Self {
+    pub(crate) fn new(target: EtcdKv) -> Self {
         Self { target, ops: Vec::new(), keys: BTreeSet::new(), bytes: 0 }
     }
 
     /// Returns the target's client, for reads.
-    pub fn target(&self) -> &EtcdKv {
+    pub(crate) fn target(&self) -> &EtcdKv {
         &self.target
     }
 
     /// Adds a put to the batch. A full batch is flushed first.
-    pub async fn put(&mut self, key: Key, value: Bytes, lease: LeaseId) -> Result<(), Fault> {
+    pub(crate) async fn put(&mut self, key: Key, value: Bytes, lease: LeaseId) -> Result<(), Fault> {
         let bytes = key.len() + value.len();
         self.add(key.clone(), Op::put_leased(key, value, lease), bytes).await
     }
 
     /// Adds a delete to the batch. A full batch is flushed first.
-    pub async fn delete(&mut self, key: Key) -> Result<(), Fault> {
+    pub(crate) async fn delete(&mut self, key: Key) -> Result<(), Fault> {
         self.add(key.clone(), Op::delete(key), 0).await
     }
 
@@ -59,7 +59,7 @@ impl Writes {
     }
 
     /// Writes the batch, and retries for up to [`RETRY_TIMEOUT`].
-    pub async fn flush(&mut self) -> Result<(), Fault> {
+    pub(crate) async fn flush(&mut self) -> Result<(), Fault> {
         let txn = Txn { success: std::mem::take(&mut self.ops), ..Txn::default() };
         self.keys.clear();
         self.bytes = 0;

@@ -31,7 +31,7 @@ const CHUNK_BYTES: usize = 256 * 1024;
 
 /// The content of `package.json`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct List {
+pub(crate) struct List {
     /// The format version.
     v: u32,
     /// The package's name in the cluster that exported it.
@@ -47,14 +47,14 @@ pub struct List {
 
 impl List {
     /// Describes a package in the oldest format version that can represent it.
-    pub fn new(name: &str, version: &str, digest: &str, content: Content) -> Self {
+    pub(crate) fn new(name: &str, version: &str, digest: &str, content: Content) -> Self {
         let v = if content.has_modes() { FORMAT_WITH_MODES } else { FORMAT };
         Self { v, name: name.into(), version: version.into(), digest: digest.into(), content }
     }
 }
 
 /// Writes an archive to a `.partial` file and renames it when it is complete. Dropping it earlier deletes the file.
-pub struct Writer {
+pub(crate) struct Writer {
     builder: Option<tar::Builder<File>>,
     partial: PathBuf,
     target: PathBuf,
@@ -62,7 +62,7 @@ pub struct Writer {
 
 impl Writer {
     /// Starts the archive next to `target`, which must not exist.
-    pub fn begin(target: &Path, list: &List) -> Result<Self, Failure> {
+    pub(crate) fn begin(target: &Path, list: &List) -> Result<Self, Failure> {
         if target.exists() {
             return Err(Failure::usage(format!("{} already exists: choose another name", target.display())));
         }
@@ -85,7 +85,7 @@ impl Writer {
     }
 
     /// Appends a local file.
-    pub fn add(&mut self, file: &ListedFile) -> Result<(), Failure> {
+    pub(crate) fn add(&mut self, file: &ListedFile) -> Result<(), Failure> {
         let bytes = File::open(&file.at).map_err(|error| Failure::of_file(&file.at, error))?;
         let mode = if file.executable == Some(true) { 0o755 } else { 0o644 };
         self.append(
@@ -97,7 +97,7 @@ impl Writer {
     }
 
     /// Syncs the archive and renames it to its target.
-    pub fn finish(mut self) -> Result<(), Failure> {
+    pub(crate) fn finish(mut self) -> Result<(), Failure> {
         let failed = |error: std::io::Error| Failure::of_file(&self.partial, error);
         let builder = self.builder.take().expect("an archive is finished only once");
         let mut file = builder.into_inner().map_err(failed)?;
@@ -131,7 +131,7 @@ impl Drop for Writer {
 
 /// Extracts an archive into the directory `into`, and verifies each file's size and hash. Files are named by number,
 /// never by a path from the archive.
-pub fn unpack(archive: &Path, into: &Path) -> Result<List, Failure> {
+pub(crate) fn unpack(archive: &Path, into: &Path) -> Result<List, Failure> {
     let reject = |reason: String| Failure::usage(format!("{}: {reason}", archive.display()));
     let broken = |error: std::io::Error| reject(format!("not a complete tar archive: {error}"));
     let file = File::open(archive).map_err(|error| reject(error.to_string()))?;

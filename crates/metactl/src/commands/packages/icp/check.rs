@@ -32,7 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The flags of `icp check`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Check {
+pub(crate) struct Check {
     /// Package to verify.
     #[arg(value_name = "NAME:VERSION")]
     unit: UnitId,
@@ -54,7 +54,7 @@ struct Report {
 }
 
 impl Check {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let (client, deadline) = (globals.client(), Instant::now() + self.timeout);
         let mut report = Report {
             checked: client.check_package(&self.unit, self.repair, self.timeout).await?,

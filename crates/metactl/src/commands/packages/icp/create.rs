@@ -10,7 +10,7 @@ use crate::{cli::Globals, client::packages::read_files, exit::CommandResult};
 
 /// The flags of `icp create`.
 #[derive(Debug, Args)]
-pub struct Create {
+pub(crate) struct Create {
     /// Package to create.
     #[arg(value_name = "NAME:VERSION")]
     unit: UnitId,
@@ -22,7 +22,7 @@ pub struct Create {
 }
 
 impl Create {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         self.options.run(globals, self.unit, read_files(&self.paths).await?).await
     }
 }

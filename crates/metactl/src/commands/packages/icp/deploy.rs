@@ -15,7 +15,7 @@ use crate::{
 
 /// The flags that `icp create` and `icp import` share.
 #[derive(Debug, Args)]
-pub struct DeployOptions {
+pub(crate) struct DeployOptions {
     /// Nodes that must store the package: all, majority, or a comma-separated list of names.
     #[arg(long, default_value = "all")]
     nodes: String,
@@ -34,7 +34,7 @@ pub struct DeployOptions {
 
 impl DeployOptions {
     /// Deploys a package and prints its status.
-    pub async fn run(self, globals: &Globals, unit: UnitId, content: Content) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals, unit: UnitId, content: Content) -> CommandResult {
         let content = if self.ignore_modes { content.without_modes() } else { content };
         let files: Vec<_> = content.files.iter().map(|file| (&file.path, &file.blake3)).collect();
         let request_id = Some(self.request_id.of(&(unit.to_string(), files)));

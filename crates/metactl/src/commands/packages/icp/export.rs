@@ -33,7 +33,7 @@ Each file is verified against its hash. Exits 4 if the package is not READY, and
 /// The flags of `icp export`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Export {
+pub(crate) struct Export {
     /// Package to export.
     #[arg(value_name = "NAME:VERSION")]
     unit: UnitId,
@@ -45,7 +45,7 @@ pub struct Export {
 }
 
 impl Export {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let dispatchers = globals.client().dispatchers().await?;
         let (digest, manifest) = globals.client().manifest(&self.unit).await?;
         let files = &manifest.files;

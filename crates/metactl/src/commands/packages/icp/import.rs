@@ -20,7 +20,7 @@ Exits 2 and changes nothing if the archive is damaged, truncated or not from met
 /// The flags of `icp import`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Import {
+pub(crate) struct Import {
     /// Archive that `icp export` wrote.
     file: PathBuf,
     /// Import under this name and version [default: those in the archive]
@@ -31,7 +31,7 @@ pub struct Import {
 }
 
 impl Import {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let spool = crate::private::temp_dir()?;
         let list = archive::unpack(&self.file, spool.path())?;
         let unit = match self.unit {

@@ -18,7 +18,7 @@ const STATUSES: [&str; 6] = ["CREATING", "READY", "DEGRADED", "LOST", "REMOVING"
 
 /// The flags of `icp list`.
 #[derive(Debug, Args)]
-pub struct List {
+pub(crate) struct List {
     /// Include private packages in the table: the JARs and -C files that were sent with a run. JSON always has them.
     #[arg(short, long)]
     all: bool,
@@ -30,7 +30,7 @@ pub struct List {
 }
 
 impl List {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         self.selection.watch.run(globals, async || self.read(globals).await).await
     }
 

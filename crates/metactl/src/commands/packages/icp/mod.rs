@@ -42,7 +42,7 @@ const EXAMPLES: &str = "Examples:
 /// Manage packages: named, versioned sets of files that are deployed to nodes.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
-pub enum Icp {
+pub(crate) enum Icp {
     /// Create a package from local files and deploy it.
     Create(Create),
     /// Create a package from files that are already on the nodes and identical on all of them.
@@ -68,7 +68,7 @@ pub enum Icp {
 }
 
 impl Icp {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         match self {
             Self::Create(create) => create.run(globals).await,
             Self::Register(register) => register.run(globals).await,

@@ -10,7 +10,7 @@ use crate::{
 };
 
 /// Prints the packages of `node`, optionally only those that `selector` matches.
-pub async fn show(globals: &Globals, selector: Option<&PackageSelector>, node: &str) -> CommandResult {
+pub(crate) async fn show(globals: &Globals, selector: Option<&PackageSelector>, node: &str) -> CommandResult {
     let mut response = globals.client().node_packages(node).await?;
     if let Some(selector) = selector {
         response.packages.retain(|row| selector.matches(&row.name, &row.version));

@@ -20,7 +20,7 @@ Exits 3 if no node has a copy or on a timeout, 4 if the package is not READY, an
 /// The flags of `icp pull`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Pull {
+pub(crate) struct Pull {
     /// Package to fetch.
     #[arg(value_name = "NAME:VERSION")]
     unit: UnitId,
@@ -33,12 +33,12 @@ pub struct Pull {
 }
 
 /// Checks the name of a node.
-pub fn node_name(text: &str) -> Result<String, String> {
+pub(crate) fn node_name(text: &str) -> Result<String, String> {
     check_node(text).map(|()| text.to_owned()).map_err(|rejection| rejection.text)
 }
 
 impl Pull {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let pulled = globals.client().pull(&self.unit, &self.node, self.timeout).await?;
         show::result(globals, &pulled, format!("{} {} on {}", self.unit, pulled.status, self.node))
     }

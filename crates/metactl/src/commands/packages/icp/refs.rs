@@ -19,14 +19,14 @@ use (while an attempt runs) or copy (while a node stores it).";
 /// The flags of `icp refs`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Refs {
+pub(crate) struct Refs {
     /// Package whose references to list.
     #[arg(value_name = "NAME:VERSION")]
     unit: UnitId,
 }
 
 impl Refs {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let held = globals.client().refs(&self.unit).await?;
         let held = held.ok_or_else(|| Failure::not_found(format!("there is no package {}", self.unit)))?;
         if globals.json() {
@@ -39,7 +39,7 @@ impl Refs {
 }
 
 /// Prints one table row per schedule, deployment, job, running attempt and copy.
-pub fn print(held: &PackageRefs) -> std::io::Result<()> {
+pub(crate) fn print(held: &PackageRefs) -> std::io::Result<()> {
     let holders = held.held_by.iter().map(|holder| {
         vec![
             holder.kind.as_str().to_owned(),

@@ -15,7 +15,7 @@ use crate::{
 
 /// The flags of `icp register`.
 #[derive(Debug, Args)]
-pub struct Register {
+pub(crate) struct Register {
     /// Package to create.
     #[arg(value_name = "NAME:VERSION")]
     unit: UnitId,
@@ -34,7 +34,7 @@ pub struct Register {
 }
 
 impl Register {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let Self { unit, from, nodes, expect, timeout } = self;
         let (failure, response) =
             match (Registration { unit, from, nodes, expect, timeout }).send(globals.client()).await? {
@@ -56,7 +56,11 @@ impl Register {
 }
 
 /// Prints a response as JSON, or its findings as a table.
-pub fn print(globals: &Globals, response: &impl serde::Serialize, rows: Option<&[FileRow]>) -> CommandResult {
+pub(crate) fn print(
+    globals: &Globals,
+    response: &impl serde::Serialize,
+    rows: Option<&[FileRow]>,
+) -> CommandResult {
     if globals.json() {
         show::json_line(response)?;
     } else if let Some(rows) = rows {

@@ -28,7 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The flags of `icp remove`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Remove {
+pub(crate) struct Remove {
     /// Package to remove.
     #[arg(value_name = "NAME:VERSION")]
     unit: UnitId,
@@ -47,7 +47,7 @@ pub struct Remove {
 }
 
 impl Remove {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         if self.dry_run {
             return self.print_preview(globals).await;
         }

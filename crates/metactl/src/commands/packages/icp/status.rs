@@ -25,7 +25,7 @@ A node that is down is shown as OFFLINE, from its records only. DRIFT means that
 /// The flags of `icp status`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Status {
+pub(crate) struct Status {
     /// Package to show, or a name alone for all its versions.
     #[arg(value_name = "NAME[:VERSION]", required_unless_present = "node")]
     selector: Option<PackageSelector>,
@@ -36,7 +36,7 @@ pub struct Status {
 
 /// The `NAME[:VERSION]` argument.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum PackageSelector {
+pub(crate) enum PackageSelector {
     /// All versions of a name.
     Name(String),
     /// One package.
@@ -56,7 +56,7 @@ impl FromStr for PackageSelector {
 
 impl PackageSelector {
     /// Whether the selector includes this package.
-    pub fn matches(&self, name: &str, version: &str) -> bool {
+    pub(crate) fn matches(&self, name: &str, version: &str) -> bool {
         match self {
             Self::Name(wanted) => wanted == name,
             Self::Unit(unit) => unit.name == name && unit.version == version,
@@ -74,7 +74,7 @@ impl std::fmt::Display for PackageSelector {
 }
 
 impl Status {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         match (self.selector, self.node) {
             (selector, Some(node)) => node_status::show(globals, selector.as_ref(), &node).await,
             (Some(PackageSelector::Unit(unit)), None) => one(globals, &unit).await,

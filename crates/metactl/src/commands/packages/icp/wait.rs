@@ -23,7 +23,7 @@ and 5 if the package or a node is unknown.";
 /// The flags of `icp wait`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Wait {
+pub(crate) struct Wait {
     /// Package to wait for.
     #[arg(value_name = "NAME:VERSION")]
     unit: UnitId,
@@ -36,7 +36,7 @@ pub struct Wait {
 }
 
 impl Wait {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let on = globals.client().await_package(&self.unit, &self.nodes, self.timeout).await?;
         let UnitId { name, version } = &self.unit;
         let ready = json!({ "name": name, "version": version, "status": "READY", "nodes": on });

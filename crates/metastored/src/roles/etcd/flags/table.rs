@@ -23,7 +23,7 @@ const AUTOMATIC_RECLAIM: Class = Accepted("compacted space is reclaimed automati
 const OBSOLETE: Class = Accepted("etcd ignores it too");
 
 /// Every flag of etcd 3.7, including the obsolete ones that it accepts and ignores.
-pub const FLAGS: &[Flag] = &[
+pub(crate) const FLAGS: &[Flag] = &[
     row("--name", Text, "default", Honoured("node.name")),
     row("--data-dir", Text, "${name}.etcd", Honoured("data-dir")),
     row("--wal-dir", Text, "", Honoured("wal-dir")),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// The type of a flag's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ValueKind {
+pub(crate) enum ValueKind {
     /// true or false; the flag alone means true.
     Switch,
     /// A whole number, 0 or more.
@@ -27,7 +27,7 @@ const UNITS: [(&str, f64); 8] =
 
 impl ValueKind {
     /// Describes the valid values as a noun phrase, for error messages.
-    pub fn expected(self) -> String {
+    pub(crate) fn expected(self) -> String {
         match self {
             Self::Switch => "true or false".to_owned(),
             Self::Number => "a whole number".to_owned(),
@@ -39,7 +39,7 @@ impl ValueKind {
     }
 
     /// The value of a flag that is given without one; `None` if a value is required.
-    pub fn implied_value(self) -> Option<&'static str> {
+    pub(crate) fn implied_value(self) -> Option<&'static str> {
         match self {
             Self::Switch | Self::Ignored => Some("true"),
             Self::Number | Self::Signed | Self::Time | Self::Text | Self::OneOf(_) => None,
@@ -47,7 +47,7 @@ impl ValueKind {
     }
 
     /// Writes a whole number in decimal, and a negative duration as 0, which has the same effect in etcd.
-    pub fn normalize(self, value: &str) -> String {
+    pub(crate) fn normalize(self, value: &str) -> String {
         let normal = match self {
             Self::Number | Self::Signed => integer(value).map(|number| number.to_string()),
             Self::Time => value.strip_prefix('-').and_then(time).map(|_| "0".to_owned()),
@@ -57,7 +57,7 @@ impl ValueKind {
     }
 
     /// True if `value` is valid for this type.
-    pub fn fits(self, value: &str) -> bool {
+    pub(crate) fn fits(self, value: &str) -> bool {
         match self {
             Self::Switch => switch(value).is_some(),
             Self::Number => value.parse::<u64>().is_ok(),
@@ -69,7 +69,7 @@ impl ValueKind {
     }
 
     /// True if both strings denote the same value.
-    pub fn same(self, one: &str, other: &str) -> bool {
+    pub(crate) fn same(self, one: &str, other: &str) -> bool {
         match self {
             Self::Switch => switch(one) == switch(other),
             Self::Number | Self::Signed => one.parse::<i128>().ok() == other.parse::<i128>().ok(),
@@ -80,7 +80,7 @@ impl ValueKind {
 }
 
 /// Parses a boolean in any of Go's spellings.
-pub fn switch(value: &str) -> Option<bool> {
+pub(crate) fn switch(value: &str) -> Option<bool> {
     match value {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
@@ -89,7 +89,7 @@ pub fn switch(value: &str) -> Option<bool> {
 }
 
 /// Parses a Go integer: decimal, or with the prefix `0x`, `0b`, `0o` or `0`, and with any underscores after a digit.
-pub fn integer(value: &str) -> Option<i128> {
+pub(crate) fn integer(value: &str) -> Option<i128> {
     let (sign, unsigned) = match value.strip_prefix('-') {
         Some(unsigned) => (-1, unsigned),
         None => (1, value.strip_prefix('+').unwrap_or(value)),
@@ -105,7 +105,7 @@ pub fn integer(value: &str) -> Option<i128> {
 }
 
 /// Parses a Go duration: a sequence of numbers with units. Negative durations are rejected.
-pub fn time(value: &str) -> Option<Duration> {
+pub(crate) fn time(value: &str) -> Option<Duration> {
     if value == "0" {
         return Some(Duration::ZERO);
     }

@@ -10,7 +10,7 @@ use records::record::{Autoscale, Baseline};
 use records::scaling::{Autoscaler, Conditions, Outcome};
 
 use self::operator::Step;
-pub use self::operator::{Operator, Work};
+pub(crate) use self::operator::{Operator, Work};
 
 /// The time between two readings of the job's metrics.
 const STEP_SECONDS: u32 = 10;
@@ -18,24 +18,24 @@ const STEP_SECONDS: u32 = 10;
 const PAUSE_SECONDS: f64 = 20.0;
 
 /// The indexes of the operators of [`Stream::pipeline`].
-pub const SOURCE: usize = 0;
-pub const ENRICH: usize = 1;
-pub const SINK: usize = 2;
+pub(crate) const SOURCE: usize = 0;
+pub(crate) const ENRICH: usize = 1;
+pub(crate) const SINK: usize = 2;
 
 /// The parameters of [`Stream::pipeline`].
-pub struct Pipeline {
+pub(crate) struct Pipeline {
     pub enrich_parallelism: u32,
     pub records_per_second: f64,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub struct Rescale {
+pub(crate) struct Rescale {
     /// The job's slots after the rescale.
     pub slots: u32,
     pub reason: String,
 }
 
-pub struct Stream {
+pub(crate) struct Stream {
     pub operators: Vec<Operator>,
     /// The records that each source receives in a second.
     pub rate: f64,
@@ -62,7 +62,7 @@ pub struct Stream {
 }
 
 impl Stream {
-    pub fn new(operators: Vec<Operator>, rate: f64) -> Self {
+    pub(crate) fn new(operators: Vec<Operator>, rate: f64) -> Self {
         let mut policy = Autoscale::default();
         policy.max_parallelism = 24;
 
@@ -86,7 +86,7 @@ impl Stream {
 
     /// Returns a job with a fast source, a keyed operator `enrich` and a fast sink. Each subtask of `enrich`
     /// processes 20 records a second.
-    pub fn pipeline(
+    pub(crate) fn pipeline(
         Pipeline { enrich_parallelism: parallelism, records_per_second: rate }: Pipeline,
     ) -> Self {
         let enrich =
@@ -97,29 +97,29 @@ impl Stream {
         )
     }
 
-    pub fn parallelism(&self) -> Vec<u32> {
+    pub(crate) fn parallelism(&self) -> Vec<u32> {
         self.operators.iter().map(|operator| operator.parallelism).collect()
     }
 
     /// Returns the job's slot count after each rescale so far.
-    pub fn slots_after_each_rescale(&self) -> Vec<u32> {
+    pub(crate) fn slots_after_each_rescale(&self) -> Vec<u32> {
         self.rescales.iter().map(|rescale| rescale.slots).collect()
     }
 
     /// Returns the autoscaler's explanation of what limits the job, or an empty string.
-    pub fn reported_limit(&self) -> String {
+    pub(crate) fn reported_limit(&self) -> String {
         self.outcome.as_ref().and_then(|outcome| outcome.limit.clone()).unwrap_or_default()
     }
 
     /// Restarts the tasks, whose counters then begin at zero.
-    pub fn restart(&mut self) {
+    pub(crate) fn restart(&mut self) {
         self.lag += self.rate * PAUSE_SECONDS;
         self.reading.now_ms += (PAUSE_SECONDS * 1000.0) as u64;
         self.reading.vertices.clear();
     }
 
     /// Runs the job while the JobManager keeps reporting the same times for the first subtask of `enrich`.
-    pub fn run_secs_with_a_frozen_subtask(&mut self, seconds: u64) {
+    pub(crate) fn run_secs_with_a_frozen_subtask(&mut self, seconds: u64) {
         let mut frozen = None;
         self.run_secs_with(seconds, |reading| {
             let times = &mut reading.vertices[ENRICH].subtask_times[0];
@@ -130,12 +130,12 @@ impl Stream {
         });
     }
 
-    pub fn run_secs(&mut self, seconds: u64) {
+    pub(crate) fn run_secs(&mut self, seconds: u64) {
         self.run_secs_with(seconds, |_| {});
     }
 
     /// Runs the job with the autoscaler. `distort` edits each reading before the autoscaler sees it.
-    pub fn run_secs_with(&mut self, seconds: u64, mut distort: impl FnMut(&mut Reading)) {
+    pub(crate) fn run_secs_with(&mut self, seconds: u64, mut distort: impl FnMut(&mut Reading)) {
         let end_ms = self.reading.now_ms + seconds * 1000;
         while self.reading.now_ms < end_ms {
             let mut reading = self.advance();
@@ -161,7 +161,7 @@ impl Stream {
     }
 
     /// Returns the records that each operator reads for each record of a source.
-    pub fn volumes(&self) -> Vec<f64> {
+    pub(crate) fn volumes(&self) -> Vec<f64> {
         let mut volumes: Vec<f64> = Vec::new();
         for operator in &self.operators {
             let inputs =
@@ -176,7 +176,7 @@ impl Stream {
     }
 
     /// Returns, for each operator, the highest source rate that it can sustain.
-    pub fn limits(&self) -> Vec<f64> {
+    pub(crate) fn limits(&self) -> Vec<f64> {
         let limit = |(operator, volume): (&Operator, f64)| {
             if volume > 0.0 { operator.throughput() / volume } else { f64::INFINITY }
         };
@@ -184,7 +184,7 @@ impl Stream {
     }
 
     /// True if the lag would not grow at this rate and the current parallelism.
-    pub fn keeps_up(&self, rate: f64) -> bool {
+    pub(crate) fn keeps_up(&self, rate: f64) -> bool {
         let mut copy = Self::new(self.operators.clone(), rate);
         // All bursts and waves repeat after this many readings.
         const CYCLE: usize = 85;
@@ -201,7 +201,7 @@ impl Stream {
     }
 
     /// Runs the job until its next reading, without an autoscaler.
-    pub fn advance(&mut self) -> Reading {
+    pub(crate) fn advance(&mut self) -> Reading {
         if self.reading.vertices.is_empty() {
             self.reading.vertices =
                 self.operators.iter().map(|operator| operator.vertex(&self.operators)).collect();

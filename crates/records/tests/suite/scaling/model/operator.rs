@@ -15,7 +15,7 @@ const WAVE_AMPLITUDE: f64 = 0.4;
 
 /// Where an operator works, which decides what Flink reports as its busy time.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Work {
+pub(crate) enum Work {
     InTask,
     /// In the fetcher of a source, whose task always looks idle.
     Fetches,
@@ -32,7 +32,7 @@ pub enum Work {
 }
 
 #[derive(Debug, Clone)]
-pub struct Operator {
+pub(crate) struct Operator {
     pub id: String,
     /// The indexes of the operators that it reads from. A source has none.
     pub inputs: Vec<usize>,
@@ -75,7 +75,7 @@ pub(super) struct Step {
 
 impl Operator {
     /// Returns an operator with one subtask, which processes `capacity` records a second.
-    pub fn new(id: &str, inputs: &[usize], capacity: f64) -> Self {
+    pub(crate) fn new(id: &str, inputs: &[usize], capacity: f64) -> Self {
         Self {
             id: id.into(),
             inputs: inputs.into(),
@@ -108,7 +108,7 @@ impl Operator {
     }
 
     /// Returns the most records that all subtasks together process in a second.
-    pub fn throughput(&self) -> f64 {
+    pub(crate) fn throughput(&self) -> f64 {
         (self.capacity / self.busiest_share()).min(self.shared_limit)
     }
 

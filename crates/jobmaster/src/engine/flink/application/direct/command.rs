@@ -47,7 +47,7 @@ pub(super) struct Command {
 
 impl Command {
     /// Runs the script of a process that has the installation's settings and these.
-    pub async fn record(
+    pub(crate) async fn record(
         options: &NodeOptions,
         node: &ApplicationHost,
         home: &Path,
@@ -82,7 +82,7 @@ impl Command {
     }
 
     /// Changes the spec of a script to that of the JVM which it would start.
-    pub fn replace_script(&self, spec: &mut Spec, options: &NodeOptions) {
+    pub(crate) fn replace_script(&self, spec: &mut Spec, options: &NodeOptions) {
         let inherited =
             || inherited_variables(options).find(|(name, _)| name == JVM_ARGS)?.1.into_string().ok();
         let jvm_args = spec.env.get(JVM_ARGS).cloned().or_else(inherited).unwrap_or_default();

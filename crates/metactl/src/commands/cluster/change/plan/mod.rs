@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use records::version::too_old;
 
-pub use self::step::{Action, Step};
+pub(crate) use self::step::{Action, Step};
 use super::intent::Intent;
 use super::observe::{Cluster, Member};
 use crate::client::NodeState;
@@ -18,7 +18,7 @@ use crate::commands::cluster::setup::{Kind, Process};
 use crate::show::one_line;
 
 /// Everything that a plan depends on.
-pub struct Planner<'a> {
+pub(crate) struct Planner<'a> {
     pub intent: &'a Intent,
     pub cluster: &'a Cluster,
     pub survey: &'a Survey,
@@ -33,7 +33,7 @@ fn quorum(voters: usize) -> usize {
 }
 
 /// Whether a client that knows only `known` could lose all its replicas while the store of `wanted` has a quorum.
-pub fn needs_endpoints(known: &[String], wanted: &[String]) -> bool {
+pub(crate) fn needs_endpoints(known: &[String], wanted: &[String]) -> bool {
     let remaining = wanted.iter().filter(|endpoint| known.contains(endpoint)).count();
     remaining + quorum(wanted.len()) <= wanted.len()
 }
@@ -44,7 +44,7 @@ fn on(process: &Process, actions: impl IntoIterator<Item = Action>) -> impl Iter
 
 impl Planner<'_> {
     /// The remaining steps, including those whose effect cannot be observed. The latter are idempotent.
-    pub fn steps(&self) -> Vec<Step> {
+    pub(crate) fn steps(&self) -> Vec<Step> {
         let intent = self.intent;
         // An installation without a cluster directory or host lists has nothing to register.
         let registers = self.has_directory || self.survey.systemd.is_none();
@@ -107,7 +107,7 @@ impl Planner<'_> {
     }
 
     /// True if a restart leaves the process's jobs running. Installing an earlier release makes it false.
-    pub fn keeps_jobs(&self, process: &Process) -> bool {
+    pub(crate) fn keeps_jobs(&self, process: &Process) -> bool {
         self.cluster.nodes.get(&process.name).is_some_and(|node| node.reattaches)
             && self.survey.host(&process.host).is_some_and(|host| !host.stops_jobs.contains(&process.kind))
     }
@@ -208,7 +208,7 @@ impl Planner<'_> {
 
     /// Returns why `steps` must not begin: the cluster is too old for an upgrade, a host that they need cannot be used, or
     /// one would cost the quorum.
-    pub fn objection(&self, steps: &[Step]) -> Option<String> {
+    pub(crate) fn objection(&self, steps: &[Step]) -> Option<String> {
         if self.intent.release.is_some()
             && let Some(problem) = self.old_version()
         {

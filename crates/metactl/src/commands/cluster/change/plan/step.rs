@@ -5,7 +5,7 @@ use std::fmt;
 use crate::commands::cluster::setup::{Kind, Process};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Step {
+pub(crate) enum Step {
     /// Copies the release to a host, beside its binaries.
     Stage(String),
     /// Replaces a host's binaries with the staged ones. Running processes keep the old ones.
@@ -22,7 +22,7 @@ pub enum Step {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Action {
+pub(crate) enum Action {
     Configure,
     AddMember,
     Start,

@@ -20,7 +20,7 @@ const VERSION: u32 = 1;
 /// What a recovery has decided, and must not decide again when it continues.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub struct Journal {
+pub(crate) struct Journal {
     v: u32,
     began_ms: u64,
     pub moves: Moves,
@@ -34,18 +34,18 @@ pub struct Journal {
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub struct Choice {
+pub(crate) struct Choice {
     pub survivor: Survivor,
     /// The revision at which the new cluster begins.
     pub first_revision: Revision,
 }
 
 impl Journal {
-    pub fn begin() -> Self {
+    pub(crate) fn begin() -> Self {
         Self { v: VERSION, began_ms: show::now_ms(), ..Self::default() }
     }
 
-    pub fn read(directory: &Path) -> Result<Option<Self>, Failure> {
+    pub(crate) fn read(directory: &Path) -> Result<Option<Self>, Failure> {
         let path = directory.join(RECOVERY_FILE);
         match std::fs::read(&path) {
             Ok(bytes) => Self::parse(&bytes).map(Some).ok_or_else(|| {
@@ -60,15 +60,15 @@ impl Journal {
         serde_json::from_slice::<Self>(bytes).ok().filter(|journal| journal.v == VERSION)
     }
 
-    pub fn stamp(&self) -> String {
+    pub(crate) fn stamp(&self) -> String {
         stamp(self.began_ms)
     }
 
-    pub fn write(&self, directory: &Path) -> Result<(), Failure> {
+    pub(crate) fn write(&self, directory: &Path) -> Result<(), Failure> {
         replace_file(&directory.join(RECOVERY_FILE), &format!("{:#}\n", show::json(self)))
     }
 
-    pub fn remove(directory: &Path) -> Result<(), Failure> {
+    pub(crate) fn remove(directory: &Path) -> Result<(), Failure> {
         let path = directory.join(RECOVERY_FILE);
         std::fs::remove_file(&path).map_err(|error| Failure::of_file(&path, error))
     }

@@ -51,7 +51,7 @@ the release and Flink from another host. If the command fails, run it again.";
 /// The flags of `cluster recover`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Recover {
+pub(crate) struct Recover {
     /// Stop all jobs, and accept that acknowledged writes may be lost.
     #[arg(long)]
     force: bool,
@@ -88,7 +88,7 @@ pub struct Recover {
 }
 
 impl Recover {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let site = Site::open(&self.site, true)?;
         let directory = site.cluster_directory()?;
         let before = members::listed(directory)?;

@@ -11,11 +11,11 @@ use crate::exit::Failure;
 
 /// The new host of each old one.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Moves(BTreeMap<String, String>);
+pub(crate) struct Moves(BTreeMap<String, String>);
 
 impl Moves {
     /// Parses the values of `--replace`.
-    pub fn parse(flags: &[String]) -> Result<Self, Failure> {
+    pub(crate) fn parse(flags: &[String]) -> Result<Self, Failure> {
         let mut moves = BTreeMap::new();
         for flag in flags {
             let invalid = |reason: &str| Failure::usage(format!("--replace {flag}: {reason}"));
@@ -30,13 +30,13 @@ impl Moves {
         Ok(Self(moves))
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (&String, &String)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&String, &String)> {
         self.0.iter()
     }
 
     /// Adds the moves of a later try, in which a new host that was of no use may be replaced in turn. `listed` may have
     /// either host of an earlier move, so both then lead to the latest one.
-    pub fn followed_by(&self, later: &Self, listed: &[Process]) -> Result<Self, Failure> {
+    pub(crate) fn followed_by(&self, later: &Self, listed: &[Process]) -> Result<Self, Failure> {
         let mut all = self.clone();
         for (old, new) in later.iter().filter(|(old, new)| self.0.get(*old) != Some(*new)) {
             let current = all.0.get(old).unwrap_or(old).clone();
@@ -64,14 +64,14 @@ impl Moves {
         Ok(all)
     }
 
-    pub fn apply(&self, listed: &[Process]) -> Vec<Process> {
+    pub(crate) fn apply(&self, listed: &[Process]) -> Vec<Process> {
         let host_of =
             |process: &Process| self.0.get(&same_host(&process.host)).unwrap_or(&process.host).clone();
         listed.iter().map(|process| Process { host: host_of(process), ..process.clone() }).collect()
     }
 
     /// Replaces each `OLD:PORT` in a config, and keeps its layout and its comments. A second call changes nothing.
-    pub fn rewrite(&self, config: &str) -> String {
+    pub(crate) fn rewrite(&self, config: &str) -> String {
         let rewrite_line = |line: &str| {
             self.iter().fold(line.to_owned(), |line, (old, new)| {
                 // A name may resolve to another address on its own host, so no process listens on one.

@@ -26,7 +26,7 @@ const OTHER_SOURCES: &str = "name another replica with --from, or use metactl cl
 const PREFER_BACKUP: &str =
     "if metactl backup list shows a backup with a higher revision, metactl cluster restore loses less";
 
-pub struct Recovery<'a> {
+pub(crate) struct Recovery<'a> {
     pub flags: &'a Recover,
     pub directory: &'a Path,
     /// All processes of the cluster directory, on their new hosts. The installer has those that take part.
@@ -36,17 +36,17 @@ pub struct Recovery<'a> {
 }
 
 impl Recovery<'_> {
-    pub fn hosts(&self) -> Hosts<'_> {
+    pub(crate) fn hosts(&self) -> Hosts<'_> {
         Hosts(&self.installer)
     }
 
-    pub fn hosts_without_config(&self) -> Vec<String> {
+    pub(crate) fn hosts_without_config(&self) -> Vec<String> {
         let new = self.installer.processes.iter().filter(|process| self.hosts().config(process).is_none());
         new.map(|process| process.host.clone()).collect()
     }
 
     /// Changes nothing. `before` has the processes on their old hosts.
-    pub async fn check(&self, before: &[Process]) -> Result<(), Failure> {
+    pub(crate) async fn check(&self, before: &[Process]) -> Result<(), Failure> {
         self.check_no_quorum().await?;
         self.hosts().check_ports(before)?;
         for replica in self.survivors()? {
@@ -159,7 +159,7 @@ impl Recovery<'_> {
     }
 
     /// Gives every host its software and its config. Starts and stops nothing.
-    pub fn prepare_hosts(&mut self, moves: &Moves) -> Result<(), Failure> {
+    pub(crate) fn prepare_hosts(&mut self, moves: &Moves) -> Result<(), Failure> {
         let site = self.installer.site;
         site.remember()?;
         site.save_configs(&self.installer.survey)?;
@@ -227,7 +227,7 @@ impl Recovery<'_> {
     }
 
     /// Saves the state of each stopped survivor beside its data, and chooses one.
-    pub fn choose(&self) -> Result<Choice, Failure> {
+    pub(crate) fn choose(&self) -> Result<Choice, Failure> {
         self.installer.progress.line("read the survivors' data");
         let salvaged = in_parallel(&self.survivors()?, |replica| self.salvage(replica));
         let mut survivors =
@@ -261,7 +261,7 @@ impl Recovery<'_> {
         Ok(Some(survivor))
     }
 
-    pub fn replace_data(
+    pub(crate) fn replace_data(
         &self,
         Choice { survivor, first_revision }: &Choice,
         stamp: &str,
@@ -291,7 +291,7 @@ impl Recovery<'_> {
     }
 
     /// Names the packages that only lost hosts had, according to the recovered store.
-    pub async fn lost_packages(&self, journal: &Journal) -> Result<Vec<String>, Failure> {
+    pub(crate) async fn lost_packages(&self, journal: &Journal) -> Result<Vec<String>, Failure> {
         let endpoints = store::through(&self.administrator, &self.hosts().replicas()).endpoints;
         let globals = Globals { endpoints, ..self.administrator.clone() };
         let view = globals.client().load(Scope::default().and_all::<UnitKey>().and_all::<CopyKey>()).await?;

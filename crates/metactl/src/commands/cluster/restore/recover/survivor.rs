@@ -13,7 +13,7 @@ const MAX_LOSSES: usize = 20;
 /// The state of a stopped replica, with its whole log applied.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub struct Survivor {
+pub(crate) struct Survivor {
     pub name: String,
     /// In hexadecimal.
     pub cluster_id: String,
@@ -27,7 +27,7 @@ pub struct Survivor {
 
 impl Survivor {
     /// Parses the output of the operation `salvage`.
-    pub fn parse(name: &str, printed: &str) -> Result<Self, Failure> {
+    pub(crate) fn parse(name: &str, printed: &str) -> Result<Self, Failure> {
         let facts = |kind: &'static str| printed.lines().filter_map(move |line| line.strip_prefix(kind));
         let summary = serde_json::from_str(facts("summary ").next().unwrap_or_default());
         let Summary { cluster_id, revision, index, .. } = summary
@@ -41,7 +41,7 @@ impl Survivor {
         Ok(Self { name: name.to_owned(), cluster_id, revision, term, index, losses })
     }
 
-    pub fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         let term = self.term.map(|term| format!(" of term {term}")).unwrap_or_default();
         format!(
             "the log of {} ends with entry {}{term}, at revision {}",
@@ -58,7 +58,7 @@ impl Survivor {
 
 /// Returns the survivor with the newest log, by the rule of Raft's elections. That log has every committed entry that any
 /// survivor has. The longest log need not: a deposed leader may have many entries that were never committed.
-pub fn newest(mut survivors: Vec<Survivor>, history: &History) -> Result<Survivor, Failure> {
+pub(crate) fn newest(mut survivors: Vec<Survivor>, history: &History) -> Result<Survivor, Failure> {
     let undecided =
         |reason: &str| Failure::new(CONFLICT, format!("{reason}: name the replica to use with --from"));
     if survivors.windows(2).any(|pair| pair[0].cluster_id != pair[1].cluster_id) {

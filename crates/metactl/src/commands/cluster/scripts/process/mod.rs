@@ -28,7 +28,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(120);
 /// The longest wait after SIGKILL.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub fn run(home: &Home, arguments: &[&str]) -> Result<(), Failure> {
+pub(crate) fn run(home: &Home, arguments: &[&str]) -> Result<(), Failure> {
     let machine = Machine::open(home)?;
     let kind = |role| Kind::of_role(role).ok_or_else(|| Failure::usage(format!("there is no role {role}")));
     match *arguments {

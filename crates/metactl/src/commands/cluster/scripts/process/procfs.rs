@@ -8,7 +8,7 @@ use std::{fs, thread};
 const READ_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The ids of the processes that may be ours, in ascending order.
-pub fn candidates() -> impl Iterator<Item = i32> {
+pub(crate) fn candidates() -> impl Iterator<Item = i32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let mut pids: Vec<_> = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
     pids.sort_unstable();
@@ -17,7 +17,7 @@ pub fn candidates() -> impl Iterator<Item = i32> {
 
 /// False for another program that is stuck with its memory map locked, whose command line cannot be read. The thread that
 /// finds this out stays blocked until this short-lived process exits.
-pub fn may_be_ours(pid: i32) -> bool {
+pub(crate) fn may_be_ours(pid: i32) -> bool {
     if fs::read(format!("/proc/{pid}/comm")).is_ok_and(|name| name == b"metastored\n") {
         return true;
     }
@@ -28,20 +28,20 @@ pub fn may_be_ours(pid: i32) -> bool {
 }
 
 /// The arguments of a process, each followed by a space. Empty if it has ended.
-pub fn command_line(pid: i32) -> String {
+pub(crate) fn command_line(pid: i32) -> String {
     String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default()).replace('\0', " ")
 }
 
 /// Whether what is left of a process may still hold its ports and files. Its threads release them after the command
 /// line is gone, while a zombie holds nothing.
-pub fn is_dying(pid: i32) -> bool {
+pub(crate) fn is_dying(pid: i32) -> bool {
     let Ok(stat) = fs::read_to_string(format!("/proc/{pid}/stat")) else { return false };
     let threads = fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
     command_line(pid).is_empty() && (!stat.contains(") Z ") || threads > 1)
 }
 
 /// Whether this very process listens on `port`.
-pub fn listens(pid: i32, port: u16) -> bool {
+pub(crate) fn listens(pid: i32, port: u16) -> bool {
     let tables =
         ["tcp", "tcp6"].map(|name| fs::read_to_string(format!("/proc/{pid}/net/{name}")).unwrap_or_default());
     let sockets = listening_sockets(&tables.concat(), port);

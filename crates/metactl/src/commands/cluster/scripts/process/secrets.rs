@@ -16,7 +16,7 @@ use crate::exit::Failure;
 
 impl Machine {
     /// Unpacks the files of a process from standard input. A running process reloads them.
-    pub fn install(&self, name: &str) -> Result<(), Failure> {
+    pub(crate) fn install(&self, name: &str) -> Result<(), Failure> {
         if !is_name(name) {
             return Err(Failure::usage(format!("\"{name}\" is not a process name")));
         }
@@ -38,7 +38,7 @@ impl Machine {
     }
 
     /// The `KEY=VALUE` overrides that `secrets/NAME` adds to `conf/ROLE.toml`.
-    pub fn security_settings(&self, kind: Kind, name: &str) -> Result<Vec<String>, Failure> {
+    pub(crate) fn security_settings(&self, kind: Kind, name: &str) -> Result<Vec<String>, Failure> {
         let secrets = self.home.join("secrets");
         let (directory, file) = (secrets.join(name), secrets.join(name).join("config.toml"));
         if !file.exists() {

@@ -19,7 +19,12 @@ const TAIL_BYTES: u64 = 16 << 10;
 
 impl Machine {
     /// The arguments of `metastored` after the role.
-    pub fn arguments(&self, kind: Kind, name: &str, settings: &[&str]) -> Result<Vec<String>, Failure> {
+    pub(crate) fn arguments(
+        &self,
+        kind: Kind,
+        name: &str,
+        settings: &[&str],
+    ) -> Result<Vec<String>, Failure> {
         let data = self.data.join(name).display().to_string();
         let mut all = vec![format!("node.name={name}")];
         all.push(if kind == Kind::Replica {
@@ -77,7 +82,7 @@ impl Machine {
     }
 
     /// Replaces this program with the process.
-    pub fn run(&self, kind: Kind, name: &str, settings: &[&str]) -> Result<(), Failure> {
+    pub(crate) fn run(&self, kind: Kind, name: &str, settings: &[&str]) -> Result<(), Failure> {
         let _lock = self.lock(name)?;
         let Some(arguments) = self.begin(kind, name, settings)? else { return Ok(()) };
         self.save_addresses(kind, name, settings);
@@ -86,7 +91,7 @@ impl Machine {
     }
 
     /// Starts the process in the background, and waits until `url` responds.
-    pub fn start(&self, kind: Kind, name: &str, url: &str, settings: &[&str]) -> Result<(), Failure> {
+    pub(crate) fn start(&self, kind: Kind, name: &str, url: &str, settings: &[&str]) -> Result<(), Failure> {
         let lock = self.lock(name)?;
         let Some(arguments) = self.begin(kind, name, settings)? else { return Ok(()) };
         let (probe, log) = (self.probe(kind, &arguments, url), self.home.join(format!("log/{name}.log")));
