@@ -30,7 +30,7 @@
 //! A process advances steady time by itself too, also during an outage of the store, after which it is ahead until its
 //! next call. So a dispatcher calls again before a deployment's step writes anything.
 //!
-//! A store of 0.5.0 or older reports neither time. Each process then uses its own wall clock for both.
+//! Until the store has reported the two times, each process uses its own wall clock for both.
 
 mod calendar;
 mod follower;

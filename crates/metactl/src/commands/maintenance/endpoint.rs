@@ -242,7 +242,7 @@ async fn hash_kv(globals: &Globals, endpoints: &[String], revision: i64) -> Comm
     for endpoint in endpoints {
         let store = Store::connect_to(endpoint, globals).await?;
         let mut reply = store.call("", store.maintenance().hash_kv(pb::HashKvRequest { revision })).await?;
-        // Before the first compaction, replicas of earlier releases return 0 and later ones -1.
+        // Before the first compaction, the store returns -1, as etcd does.
         reply.compact_revision = reply.compact_revision.max(0);
         let numbers = [i64::from(reply.hash), reply.compact_revision, reply.hash_revision];
         rows.push([endpoint.clone()].into_iter().chain(numbers.map(|number| number.to_string())).collect());

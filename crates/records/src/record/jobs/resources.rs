@@ -75,7 +75,7 @@ impl fmt::Display for Resources {
     }
 }
 
-/// What a node offers to jobs besides its slots. A node of an earlier release offers nothing.
+/// What a node offers to jobs besides its slots.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Offer {
@@ -90,7 +90,7 @@ pub struct Offer {
     pub enforcement: Enforcement,
 }
 
-/// How a node enforces the limits of a job. Both are empty for a node of an earlier release.
+/// How a node enforces the limits of a job.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct Enforcement {

@@ -25,7 +25,6 @@ pub struct SecurityStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ca_expires: Option<i64>,
     /// The fingerprints of the certificate, the CAs and the revocations in service. All are empty during a reload.
-    /// Releases before 0.2.0 omit them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub loaded: Option<[String; 3]>,
     /// For a replica, the replaced replicas that have connected to it in the last ten minutes, as `NAME on HOST`.

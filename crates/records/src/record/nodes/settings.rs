@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 /// The cluster-wide settings of one process. Dispatchers and nodes keep them in their record; a replica sends them with
-/// its status. Releases before 0.6.0 have none.
+/// its status.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Settings {

@@ -42,7 +42,7 @@ impl Checks {
         let Checked { response, failure } = self.check(item).await?;
         item.print(&response, true)?;
         match failure {
-            // Scripts for 0.2.0 use a plain dry run only to see the differences.
+            // A plain dry run only shows the differences.
             Some(failure) if !self.plan && !self.exit_code => {
                 eprintln!("warning: {}", show::plain(&failure.to_string()));
                 Ok(OK)

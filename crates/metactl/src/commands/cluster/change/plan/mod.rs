@@ -106,7 +106,7 @@ impl Planner<'_> {
             && self.cluster.nodes.get(&process.name).is_some_and(|node| node.runs_jobs && node.serves())
     }
 
-    /// True if a restart leaves the process's jobs running. Installing an earlier release makes it false.
+    /// True if a restart leaves the process's jobs running.
     pub(crate) fn keeps_jobs(&self, process: &Process) -> bool {
         self.cluster.nodes.get(&process.name).is_some_and(|node| node.reattaches)
             && self.survey.host(&process.host).is_some_and(|host| !host.stops_jobs.contains(&process.kind))
