@@ -243,11 +243,11 @@ impl ReplicaOptions {
     }
 
     pub(crate) fn join(&self) -> JoinOptions {
-        let mut join = JoinOptions::default();
-        join.form_by_majority = self.form_by_majority;
-        join.adopt_name = self.adopt_name;
-        join.keep_peer_addr = !self.update_peer;
-        join
+        JoinOptions {
+            form_by_majority: self.form_by_majority,
+            adopt_name: self.adopt_name,
+            keep_peer_addr: !self.update_peer,
+        }
     }
 
     /// Builds the options for consensus. `client` and `peer` are the addresses that were bound.

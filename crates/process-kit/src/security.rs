@@ -96,15 +96,16 @@ impl SecurityOptions {
             _ => Err(format!("{entry:?} is not COMMON_NAME=ROLE")),
         };
         let roles: Result<_, String> = self.roles.iter().map(role).collect();
-        let mut options = TlsOptions::default();
-        options.roles = roles.map_err(|why| ConfigError::invalid("security.roles", why))?;
-        options.protocol =
-            Protocol::new(min, max, &self.cipher_suites).map_err(|why| ConfigError::invalid(key, why))?;
-        options.cert = Setting::new("tls.cert-file", &self.cert_file);
-        options.key = Setting::new("tls.key-file", &self.key_file);
-        options.ca = Setting::new("tls.ca-file", &self.ca_file);
-        options.crl = Setting::new("tls.crl-file", &self.crl_file);
-        Ok(options)
+        Ok(TlsOptions {
+            roles: roles.map_err(|why| ConfigError::invalid("security.roles", why))?,
+            protocol: Protocol::new(min, max, &self.cipher_suites)
+                .map_err(|why| ConfigError::invalid(key, why))?,
+            cert: Setting::new("tls.cert-file", &self.cert_file),
+            key: Setting::new("tls.key-file", &self.key_file),
+            ca: Setting::new("tls.ca-file", &self.ca_file),
+            crl: Setting::new("tls.crl-file", &self.crl_file),
+            ..TlsOptions::default()
+        })
     }
 
     /// Validates the keys and loads the files. With `security.enable`, the certificate must have `role`.

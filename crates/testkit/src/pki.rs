@@ -102,8 +102,7 @@ impl TestPki {
 
     /// Options that trust this CA and present `cert`, which may be another CA's. They have no CRL.
     pub fn options(&self, cert: Option<&TestCert>) -> TlsOptions {
-        let mut options = TlsOptions::default();
-        options.ca = Setting::new("ca", self.ca_file());
+        let mut options = TlsOptions { ca: Setting::new("ca", self.ca_file()), ..Default::default() };
         if let Some(TestCert { cert, key }) = cert {
             (options.cert, options.key) = (Setting::new("cert", cert), Setting::new("key", key));
         }

@@ -119,8 +119,7 @@ impl Rest {
 
 /// Trusts the CA in a directory that `metactl cluster` wrote, and may present the certificate there.
 pub fn connector_of(user: &Path, presents_certificate: bool) -> Connector {
-    let mut options = TlsOptions::default();
-    options.ca = Setting::new("ca-file", user.join("ca.crt"));
+    let mut options = TlsOptions { ca: Setting::new("ca-file", user.join("ca.crt")), ..Default::default() };
     if presents_certificate {
         options.cert = Setting::new("cert-file", user.join("tls.crt"));
         options.key = Setting::new("key-file", user.join("tls.key"));

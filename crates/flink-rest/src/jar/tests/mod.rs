@@ -5,6 +5,7 @@ use std::io::{self, Cursor, Write};
 
 use zip::ZipArchive;
 
+use super::archive::MAX_NESTED_JARS;
 use super::manifest::{MAX_CLASS_BYTES, MAX_ENTRY_CLASSES, MAX_MAIN_SECTION_BYTES};
 use super::*;
 

@@ -57,8 +57,10 @@ fn auto_tls_reuses_etcds_p521_certificate_and_generates_missing_ones() {
     );
     let url = format!("https://{}", member.ready());
     // Trust only etcd's certificate, so that the call succeeds only if the member has reused it.
-    let mut pinned = tls_kit::TlsOptions::default();
-    pinned.ca = tls_kit::Setting::new("ca", recorded.join("cert.pem"));
+    let pinned = tls_kit::TlsOptions {
+        ca: tls_kit::Setting::new("ca", recorded.join("cert.pem")),
+        ..Default::default()
+    };
     let listed = members(&url, &tls_kit::Tls::load(pinned).unwrap().connector()).unwrap();
     assert!(listed[0].client_ur_ls == [url] && listed[0].peer_ur_ls[0].starts_with("https://"), "{listed:?}");
     assert_eq!(fs::metadata(fixtures.join("peer/key.pem")).unwrap().permissions().mode() & 0o777, 0o600);
