@@ -99,6 +99,9 @@ def test_airflow_finds_the_connection_type_and_tests_a_connection(world):
 
     def check(**changes):
         body = {key: stored[key] for key in ("conn_type", "host", "extra")} | {"connection_id": "new"} | changes
+        if VERSION >= (3, 4):
+            # This version requires every field.
+            body = dict.fromkeys(("login", "password", "port", "schema")) | body
         return world.airflow.call("POST", "/connections/test", body)
 
     assert check(password=world.token)["status"]
@@ -130,8 +133,8 @@ def test_a_retry_attaches_to_the_run_of_a_lost_worker(world, number):
     task = world.airflow.trigger("worker")
     row = world.await_job(task)
     worker, process = task.processes()
-    # A worker that is shut down passes the signal on. In Airflow 3.0 to 3.2, it is left to the service manager.
-    receiver = worker if IS_2 or VERSION >= (3, 3) else process
+    # A worker that is shut down passes the signal on. In Airflow 3 other than 3.3, it is left to the service manager.
+    receiver = worker if IS_2 or VERSION == (3, 3) else process
     for each in [worker, process] if number == signal.SIGKILL else [receiver]:
         each.send_signal(number)
     assert world.await_job(task, try_number=2).job_id == row.job_id
@@ -162,9 +165,12 @@ def test_another_triggerer_continues_with_the_run(world, number):
     airflow.start("triggerer")
     until(lambda: task.log().count(f"[stdout] gate is closed for {row.job_id}") == 2)
     if number == signal.SIGSTOP:
-        # The old triggerer finds that it has lost the trigger, and calls on_kill.
+        # The old triggerer finds that it has lost the trigger. Before Airflow 3.4, it calls on_kill.
         airflow.signal("triggerer:old", signal.SIGCONT)
-        until(lambda: "Leaving the run to the next try or triggerer" in task.log())
+        if VERSION < (3, 4):
+            until(lambda: "Leaving the run to the next try or triggerer" in task.log())
+        else:
+            until(lambda: "Trigger reassigned to another triggerer, dropping it without on_kill" in task.log())
     airflow.kill("triggerer:old")
     world.end(row)
     task.await_state("success")
@@ -314,8 +320,8 @@ def test_a_retry_of_an_earlier_iteration_attaches_to_its_run(world: World) -> No
     world.finish(task, 2)
     task.clear_in_loop(1)
     row = world.await_iteration(task, 1, number=3)
-    worker, _ = task.processes(task.in_loop(1)["pid"])
-    worker.terminate()
+    _, process = task.processes(task.in_loop(1)["pid"])
+    process.terminate()
     until(lambda: task.in_loop(1)["try_number"] == 3)
     world.end(row)
     task.await_dag_run("success")
