@@ -231,6 +231,7 @@ step("the job is cancelled, run again, and deleted", async () => {
   await button("Submit").click();
   await see("#output-text", `attempt 1 got [tick|${MARKUP}]`);
   await see("#request", "lib:1.0.0");
+  await cluster.metactl("icp", "remove", "--wait", "lib:2.0.0");
 
   await page.goto(cancelled);
   await confirm("Delete run");
