@@ -16,9 +16,7 @@
 
 pub mod accounts;
 pub mod body;
-#[doc(hidden)]
 pub mod clock;
-mod compat;
 pub mod flink_leader;
 mod job_settings;
 pub mod node_api;
@@ -26,7 +24,6 @@ pub mod port;
 pub mod reconciler;
 pub mod retention;
 pub mod session;
-#[doc(hidden)]
 pub mod settings;
 pub mod watch_cache;
 

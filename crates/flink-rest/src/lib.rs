@@ -12,7 +12,6 @@ pub mod args;
 pub mod checkpoints;
 pub mod cluster;
 pub mod coerce;
-mod compat;
 pub mod error;
 pub mod exceptions;
 pub mod jar;
@@ -23,7 +22,6 @@ pub mod mask;
 pub mod path;
 pub mod query;
 pub mod respond;
-#[doc(hidden)]
 #[allow(missing_docs, reason = "the fields have the names of Flink's REST API")]
 pub mod responses;
 mod run_query;

@@ -6,7 +6,6 @@
 //! * [`status`] maps rejections to gRPC statuses, and tells a client what a status implies about its request.
 
 pub mod codec;
-mod compat;
 pub mod convert;
 pub mod snapshot;
 pub mod socket_url;
@@ -16,7 +15,6 @@ pub mod status;
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
 /// Starts the user agent of Metastore's own clients. They repeat a rejected write on another replica, which etcd's do not.
-#[doc(hidden)]
 pub const USER_AGENT: &str = "metastore";
 
 /// Generated messages, clients and servers.

@@ -1,12 +1,8 @@
 //! Provides the client of the store: the trait [`Kv`] with a network and an in-memory implementation, typed keys,
 //! guarded transactions, and watches that resume.
 
-#[doc(hidden)]
-pub use crate::compat::*;
-
 mod batch;
 pub mod commit;
-mod compat;
 pub mod etcd;
 pub mod inspect;
 pub mod key;
@@ -21,7 +17,6 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 
-#[doc(hidden)]
 pub use batch::Batched;
 pub use commit::{Commit, commit};
 pub use etcd::{EtcdKv, EtcdOptions};

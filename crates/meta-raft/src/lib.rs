@@ -28,7 +28,6 @@
 mod adapter;
 mod bootstrap;
 mod checkpoint;
-mod compat;
 mod config;
 mod error;
 mod leader;
@@ -50,8 +49,6 @@ pub use bootstrap::staging::Staging;
 pub use bootstrap::wal_dir::restore::RestoreWalDir;
 pub use checkpoint::damage::DamageReport;
 pub use checkpoint::storage::TableUsage;
-#[allow(deprecated)]
-pub use compat::{DiskRoom, start, start_with, start_with_wal_dir};
 pub use config::{
     CheckpointKind, CheckpointOptions, InitialMember, JoinOptions, ProposerOptions, RaftOptions, Seams,
     Timing,
@@ -64,13 +61,10 @@ pub use node::{Startup, start_member};
 pub use seams::net::{
     BoxFuture, Connection, Handshake, Incoming, Listener, MemberCertificate, Net, Secured, TcpNet,
 };
-pub use seams::workers::{Priority, Threads, Workers, blocking};
+pub use seams::workers::{Threads, Workers, blocking};
 pub use state::hook::{AppliedBatch, ApplyHook, NoHook};
 pub use types::member::{
     ChangeError, ChangeRejection, HTTPS, MAX_MEMBERS, Member, MemberChange, without_scheme,
 };
 pub use types::metrics::{LatencyReport, PeerReport};
 pub use types::status::{MemberStatus, RaftStatus};
-
-#[doc(hidden)]
-pub use crate::compat::ChangeRefusal;

@@ -12,7 +12,6 @@ pub mod audit;
 pub mod boot;
 pub mod browser;
 mod clock_metrics;
-mod compat;
 pub mod config;
 mod connection_metrics;
 pub mod form;
@@ -20,7 +19,6 @@ mod http_activity;
 pub mod metrics;
 pub mod net;
 mod outgoing;
-#[doc(hidden)]
 pub mod overload;
 mod process;
 mod redact;
@@ -34,9 +32,7 @@ pub mod shutdown;
 pub mod telemetry;
 pub mod text;
 mod tls_metrics;
-#[doc(hidden)]
 pub mod version;
-#[doc(hidden)]
 pub mod yaml;
 
 pub use boot::BootArgs;
@@ -47,7 +43,3 @@ pub use net::BindError;
 pub use rounds::{LastResult, RoundReport, Rounds};
 pub use seams::{SystemClock, SystemRng};
 pub use shutdown::Shutdown;
-
-#[doc(hidden)]
-#[allow(deprecated)]
-pub use crate::compat::{Did, bind};

@@ -14,24 +14,21 @@
 //!
 //! | layer | modules |
 //! |---|---|
-//! | reports and repairs | `listing`, `export`, `live`, `health`, `invariants`, `budget`, `damaged`, `frozen`, `pruning`, `rights`, `inheritance`, `private_files`, `logins`, `teams` |
+//! | reports and repairs | `listing`, `export`, `live`, `health`, `invariants`, `budget`, `damaged`, `frozen`, `pruning`, `rights`, `inheritance`, `private_files`, `logins`, `teams`, `migrations` |
 //! | controllers, which admit runs from a template | `deployments`, `schedules` |
 //! | runs | `runs`, with the run template |
 //! | jobs | `scaling`, `applications`, `progress`, `fencing`, `jobs`, with the scheduler |
 //! | what a job needs | `packages`, `nodes`, `quotas`, `secrets`, `tokens`, `users`, `launch`, `history`, `index`, `ownership`, `audience` |
 //! | reading and planning | `reader`, `plan`, `parsed`, `view`, `scan` |
 //! | stored forms | `keys`, `record`, with a folder for each subsystem |
-//! | values | `names`, `refusal`, `time`, `rank` |
+//! | values | `names`, `refusal`, `time`, `rank`, `version` |
 
 pub mod applications;
-#[doc(hidden)]
 pub mod audience;
 pub mod budget;
-mod compat;
 pub mod damaged;
 pub mod deployments;
 pub mod export;
-#[doc(hidden)]
 pub mod fencing;
 pub mod frozen;
 pub mod health;
@@ -44,17 +41,15 @@ pub mod keys;
 mod launch;
 pub mod listing;
 pub mod live;
-#[doc(hidden)]
 pub mod logins;
+pub mod migrations;
 pub mod names;
 pub mod nodes;
-#[doc(hidden)]
 pub mod owner_rights;
 pub mod ownership;
 pub mod packages;
 pub mod parsed;
 pub mod plan;
-#[doc(hidden)]
 pub mod private_files;
 pub mod progress;
 pub mod pruning;
@@ -63,23 +58,19 @@ mod rank;
 mod reader;
 pub mod record;
 pub mod refusal;
-#[doc(hidden)]
 pub mod rights;
 pub mod runs;
-#[doc(hidden)]
 pub mod scaling;
 mod scan;
 pub mod schedules;
 pub mod secrets;
-#[doc(hidden)]
 pub mod teams;
 #[cfg(feature = "testing")]
-#[doc(hidden)]
 pub mod testing;
 pub mod time;
 pub mod tokens;
-#[doc(hidden)]
 pub mod users;
+pub mod version;
 pub mod view;
 
 pub use invariants::{Violation, invariants, step_violations};
@@ -90,9 +81,3 @@ pub use reader::Reader;
 pub use record_kinds as kinds;
 pub use refusal::{Class, Rejection};
 pub use view::{Scope, View};
-
-#[doc(hidden)]
-pub use crate::compat::Refusal;
-#[doc(hidden)]
-#[allow(deprecated)]
-pub use crate::compat::plan::{Carried, Executed, Steps, carry_out, carry_out_from, commit_guess};

@@ -72,7 +72,6 @@ fn is_hex(text: &str, digits: usize) -> bool {
 
 /// A request to create a token.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct NewToken {
     /// The token.
     pub secret: Secret,
@@ -98,12 +97,12 @@ impl NewToken {
     }
 }
 
-/// The scope of every function in this module.
+/// Selects the tokens and the sessions.
 pub fn scope() -> Scope {
     Scope::default().and_all::<TokenKey>().and_all::<SessionKey>()
 }
 
-/// Like [`scope`], with which [`create`] and [`revoke`] also keep people from getting the rights of this user.
+/// Selects the input of [`create`] and [`revoke`], which also keep people from getting the rights of this user.
 pub fn scope_of(name: &str) -> Scope {
     scope().and_key(&users::key(name))
 }
@@ -128,7 +127,6 @@ pub fn check_user_name(name: &str) -> Result<(), Rejection> {
 }
 
 /// Validates a team's name.
-#[doc(hidden)]
 pub fn check_team_name(name: &str) -> Result<(), Rejection> {
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_".contains(&byte);
     if name.len() <= MAX_TEAM_BYTES && name.bytes().all(is_allowed) && name.starts_with(char::is_alphanumeric)
@@ -199,8 +197,7 @@ pub fn revoke(view: &View, name: &str, id: Option<&str>) -> Result<Plan<Vec<Stri
         if tokens.is_empty() { TxnBuilder::new() } else { users::reserve(view, name, Credential::Token)? };
     let txn = txn.if_none_modified_since(TokenKey::PREFIX, view.revision());
     let txn = tokens.iter().fold(txn, |txn, (key, token)| txn.if_unchanged(key, token).delete(key));
-    // A caller may have loaded only the tokens.
-    let mut sessions = view.all::<SessionKey>().unwrap_or_default();
+    let mut sessions = view.all::<SessionKey>()?;
     sessions.retain(|(key, session)| {
         session.name == name && id.is_none_or(|id| id == key.id || session.token_id().as_deref() == Some(id))
     });

@@ -17,7 +17,6 @@ use crate::RunRequest;
 
 /// What a deployment is to run, and how it is upgraded.
 #[derive(Debug, Default, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct DeploymentRequest {
     /// The settings, which all have defaults.
     #[serde(flatten)]
@@ -28,7 +27,6 @@ pub struct DeploymentRequest {
 
 /// The deployments, ordered by name.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct Deployments {
     /// One row for each readable deployment.
     pub deployments: Vec<DeploymentRow>,
@@ -39,7 +37,6 @@ pub struct Deployments {
 /// What a deployment is doing.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct DeploymentRow {
     /// Its name.
     pub name: String,
@@ -60,7 +57,7 @@ pub struct DeploymentRow {
     /// The team that owns it. Absent if a user does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub team: Option<String>,
-    /// Whether it makes progress. Null from a dispatcher of an earlier release.
+    /// Whether it makes progress.
     #[serde(default)]
     pub health: Option<DeploymentHealth>,
     /// Why it is unhealthy, with the likeliest root cause first.
@@ -103,9 +100,7 @@ impl DeploymentRow {
             Status::Suspended => "the deployment is suspended",
             Status::Finished => "the job has finished",
             _ if self.job.is_none() => "the deployment has no job at the moment",
-            Status::Running => {
-                "the job has just started, Flink does not respond, or the job's node is of an earlier release"
-            }
+            Status::Running => "the job has just started, or Flink does not respond",
             _ => "the job is starting or stopping",
         }
     }
@@ -114,7 +109,6 @@ impl DeploymentRow {
 /// The measurements of a deployment's Flink job.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct DeploymentMetrics {
     /// What the deployment is doing.
     pub deployment: DeploymentRow,
@@ -125,17 +119,9 @@ pub struct DeploymentMetrics {
     pub history: Vec<Totals>,
 }
 
-impl DeploymentMetrics {
-    /// Creates the response from its fields.
-    pub fn new(deployment: DeploymentRow, sample: Option<Sample>, history: Vec<Totals>) -> Self {
-        Self { deployment, sample, history }
-    }
-}
-
 /// A deployment with its settings, state and history.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct DeploymentDetails {
     /// What it is doing.
     #[serde(flatten)]
@@ -216,7 +202,6 @@ impl DeploymentDetails {
 /// One version of a deployment's job.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct GenerationRow {
     /// Counts the generations, from 1.
     pub number: u32,
@@ -239,7 +224,7 @@ pub struct GenerationRow {
     /// The line of Flink that its application runs on, once that is known.
     #[serde(default)]
     pub flink_version: Option<String>,
-    /// What has become of it, for a client that waits. Null from a dispatcher of an earlier release.
+    /// What has become of it, for a client that waits.
     #[serde(default)]
     pub outcome: Option<GenerationOutcome>,
 }
@@ -247,7 +232,6 @@ pub struct GenerationRow {
 /// Whether a wait for a generation is over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum GenerationResult {
     /// It is not over.
     Pending,
@@ -265,7 +249,6 @@ pub enum GenerationResult {
 
 /// What has become of a generation.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct GenerationOutcome {
     /// The result, for programs.
     pub result: GenerationResult,
@@ -275,7 +258,6 @@ pub struct GenerationOutcome {
 
 impl GenerationOutcome {
     /// Decides what has become of one generation of a deployment.
-    #[doc(hidden)]
     pub fn of(row: &DeploymentRow, generation: &GenerationRow) -> Self {
         use GenerationResult::{Blocked, Failed, Pending, Succeeded, Superseded, Suspended};
         let (number, desired, state) = (generation.number, row.generation, row.status.as_str());

@@ -14,7 +14,6 @@ pub const STALE_HEADER: &str = "x-metastore-stale-ms";
 /// The jobs that are running, as their nodes report them.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct OutageReport {
     /// For how long the dispatcher has not read the store, in milliseconds. Null while the store is available.
     pub stale_ms: Option<u64>,
@@ -23,11 +22,6 @@ pub struct OutageReport {
 }
 
 impl OutageReport {
-    /// Creates a report.
-    pub fn new(stale_ms: Option<u64>, nodes: Vec<NodeJobs>) -> Self {
-        Self { stale_ms, nodes }
-    }
-
     /// Iterates over the running processes, each with its node.
     pub fn jobs(&self) -> impl Iterator<Item = (&NodeJobs, &RunningJob)> {
         self.nodes.iter().flat_map(|node| node.jobs.iter().map(move |job| (node, job)))
@@ -65,7 +59,6 @@ impl OutageReport {
 /// The running processes of one node.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct NodeJobs {
     /// The node's name.
     pub node: String,
@@ -80,11 +73,6 @@ pub struct NodeJobs {
 }
 
 impl NodeJobs {
-    /// Creates the report of a node without jobs.
-    pub fn new(node: String) -> Self {
-        Self { node, ..Self::default() }
-    }
-
     /// Returns the time until one of its processes is killed, if nothing changes. A kept job has no limit.
     pub fn kills_in_ms(&self, job: &RunningJob) -> Option<u64> {
         if self.promise_error.is_some() { job.deadline_in_ms } else { job.limit_in_ms }
@@ -94,7 +82,6 @@ impl NodeJobs {
 /// A running attempt of a job, or of one of its TaskManagers.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct RunningJob {
     /// The job's id. A TaskManager has that of its application.
     pub job: JobId,
@@ -119,7 +106,6 @@ impl RunningJob {
 
 /// The outcome of declaring a node dead.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct DeclaredDead {
     /// The jobs that have lost their owner, and start elsewhere if their restart strategy allows it.
     pub released: Vec<JobId>,

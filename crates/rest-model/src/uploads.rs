@@ -8,7 +8,6 @@ use utoipa::ToSchema;
 /// The manifest of a package, which is sent before its files.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct FileList {
     /// The package's files: 1 to 4096.
     pub files: Vec<ListedFile>,
@@ -20,7 +19,6 @@ pub struct FileList {
 
 /// A file in a package's manifest.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct ListedFile {
     /// The file's relative path in the package, with `/` as the separator.
     #[schema(example = "lib/a.jar")]
@@ -35,16 +33,8 @@ pub struct ListedFile {
     pub executable: Option<bool>,
 }
 
-impl ListedFile {
-    /// Creates an entry. `executable` is `None` if the package does not record modes.
-    pub fn new(path: String, size: u64, blake3: Digest, executable: Option<bool>) -> Self {
-        Self { path, size, blake3, executable }
-    }
-}
-
 /// A package that is reserved and waits for its files.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct Begun {
     /// The package's name.
     pub name: String,
@@ -78,7 +68,6 @@ impl Begun {
 
 /// The progress of a package upload.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct Missing {
     /// The operation id of the create. Pass it as `op` when you upload files.
     pub op: String,
@@ -86,15 +75,7 @@ pub struct Missing {
     pub missing: Vec<MissingFile>,
 }
 
-impl Missing {
-    /// Creates the response.
-    pub fn new(op: String, missing: Vec<MissingFile>) -> Self {
-        Self { op, missing }
-    }
-}
-
 /// A file that the client must upload.
-// Released in `jobmaster`, so it cannot grow.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct MissingFile {
     /// The file's BLAKE3 hash.
@@ -108,18 +89,10 @@ pub struct MissingFile {
 
 /// The progress of a file upload.
 #[derive(Debug, Clone, Serialize, ToSchema)]
-#[non_exhaustive]
 pub struct Received {
     /// The file's BLAKE3 hash.
     #[schema(value_type = String)]
     pub blake3: Digest,
     /// The number of bytes received so far. If it equals the file's size, the hash was verified.
     pub received: u64,
-}
-
-impl Received {
-    /// Creates the response.
-    pub fn new(blake3: Digest, received: u64) -> Self {
-        Self { blake3, received }
-    }
 }

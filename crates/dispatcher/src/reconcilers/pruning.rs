@@ -9,7 +9,6 @@ use cluster_member::reconciler::Reconciler;
 use process_kit::RoundReport;
 use records::keys::{DeploymentKey, NodeKey};
 use records::pruning::{Selection, StateStatus};
-use records::record::Capability;
 use records::{Parsed, View};
 use rest_model::StateReport;
 use tokio::time::Instant;
@@ -78,9 +77,8 @@ impl StatePruner {
     }
 
     fn is_first_dispatcher(&self, view: &View) -> Result<bool, ApiError> {
-        let first = view.all::<NodeKey>()?.into_iter().find(|(_, node)| {
-            node.is_dispatcher() && !node.stopping && node.capabilities().contains(Capability::PRUNING)
-        });
+        let first =
+            view.all::<NodeKey>()?.into_iter().find(|(_, node)| node.is_dispatcher() && !node.stopping);
         Ok(first.is_some_and(|(key, _)| key.node == self.app.options.node_name))
     }
 }
@@ -117,8 +115,8 @@ impl Reconciler for StatePruner {
             self.last = Some((Instant::now(), Duration::ZERO));
             return Ok(());
         }
-        let (app, mut selection) = (self.app.clone(), Selection::default());
-        selection.deployments = ages().map(|(key, age)| (key.name.clone(), age)).collect();
+        let deployments = ages().map(|(key, age)| (key.name.clone(), age)).collect();
+        let (app, selection) = (self.app.clone(), Selection { deployments, ..Selection::default() });
         let pass = tokio::spawn(async move { Inventory::take(&app, selection).await?.prune().await });
         self.pass = Some((AbortOnDropHandle::new(pass), Instant::now()));
         Ok(())

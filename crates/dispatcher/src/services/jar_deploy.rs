@@ -3,16 +3,16 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use cluster_member::body::SpooledFile;
 use cluster_member::node_api::{Deploy, NodeError, NodeResponse};
-use flink_rest::startable::check_class_name;
 use flink_rest::{RestError, jar};
 use http::StatusCode;
 use icp_store::{FileEntry, Manifest};
 use records::keys::ManifestKey;
 use records::ownership::Actor;
 use records::packages::{JAR_UNIT_PREFIX, package_status, ready_package, shared_jar, stalled};
-use records::record::{Capabilities, Capability, PackageRef};
+use records::record::PackageRef;
 use records::{Class, Scope, UnitId};
 use serde_json::Value;
 use tokio::time::Instant;
@@ -27,6 +27,8 @@ use crate::state::{AppState, Freshness};
 pub const JAR_PATH: &str = "job.jar";
 /// The version of every package that is created from a JAR.
 pub const JAR_VERSION: &str = "1";
+/// The first four groups of a UUID, which have 74 variable bits. The last group has 48.
+const STEM_CHARS: usize = 24;
 /// How long to poll the store for the outcome of a deploy whose node did not respond, before the next node is tried.
 const LOST_NODE_WAIT: Duration = Duration::from_secs(2);
 /// The interval between two polls.
@@ -45,19 +47,28 @@ pub struct JarPackage {
 
 /// Returns a random (version 4) UUID.
 pub fn random_uuid() -> String {
-    let bits = (rand::random::<u128>() & !(0xf << 76) & !(0x3 << 62)) | (0x4 << 76) | (0x2 << 62);
+    format_uuid(rand::random())
+}
+
+fn format_uuid(bits: u128) -> String {
+    let bits = (bits & !(0xf << 76) & !(0x3 << 62)) | (0x4 << 76) | (0x2 << 62);
     let hex = format!("{bits:032x}");
     [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
+}
+
+/// Returns the start of the UUID that all attempts of one upload share. The rest is random, so that each attempt has its own
+/// package and need not wait for the rollback of another.
+pub(crate) fn upload_stem(key: &str, file: &SpooledFile, actor: &Actor) -> String {
+    let upload = serde_json::json!([key, actor.name(), actor.team(), file.name, file.digest]);
+    let hash = digest(&SHA256, upload.to_string().as_bytes());
+    let mut uuid = format_uuid(hash.as_ref().iter().fold(0, |bits, byte| (bits << 8) | u128::from(*byte)));
+    uuid.truncate(STEM_CHARS);
+    uuid
 }
 
 /// Returns the id of the package that stores a JAR.
 pub fn jar_unit(uuid: &str) -> Result<UnitId, ApiError> {
     Ok(UnitId::new(&format!("{JAR_UNIT_PREFIX}{uuid}"), JAR_VERSION)?)
-}
-
-async fn needed_copies(app: &AppState) -> Result<u32, ApiError> {
-    let copies = copies_for_submission(app, &app.live_servers().await?).await?;
-    Ok(copies.try_into().unwrap_or(u32::MAX))
 }
 
 /// True if a deployment or a schedule can rely on its stored JAR, or if no node could take the JAR anyway.
@@ -66,7 +77,7 @@ pub(crate) async fn is_safely_stored(app: &AppState, package: &PackageRef) -> Re
     if records::nodes::live_servers(&view)?.is_empty() {
         return Ok(true);
     }
-    has_confirmed_copies(app, &view, package, needed_copies(app).await?).await
+    has_confirmed_copies(app, &view, package, copies_for_submission(app).await?).await
 }
 
 /// Returns false if the JAR of a deployment or a schedule needs a new package. If it lacks copies and the request has brought its
@@ -86,7 +97,7 @@ pub(crate) async fn keep_stored(
         && ready_package(&view, unit).is_ok()
     {
         // A damaged copy is not replaced under a running job. A new package then lets an upgrade proceed.
-        let sent = Box::pin(send_jar(app, "private", file, actor, Some(uuid))).await;
+        let sent = Box::pin(send_jar(app, "private", file, actor, Target::Stored(uuid))).await;
         if let Err(error) = &sent {
             tracing::warn!(package = %unit, %error, "failed to restore the copies of a JAR; storing it again");
         }
@@ -109,7 +120,7 @@ pub(crate) async fn find_shared(
     if !matches!(app.mirror.views().borrow().created_at(&key), Ok(Some(_))) {
         return Ok(None);
     }
-    let copies = needed_copies(app).await?;
+    let copies = copies_for_submission(app).await?;
     let Some(view) = app.cached(Freshness::Linearizable).await? else { return Ok(None) };
     let Some(package) = shared_jar(&view, &key.digest, actor, copies)? else { return Ok(None) };
     Ok(has_confirmed_copies(app, &view, &package, copies).await?.then_some(package))
@@ -122,28 +133,49 @@ pub(crate) async fn deploy_jar(
     file: &SpooledFile,
     actor: &Actor,
 ) -> Result<JarPackage, ApiError> {
-    send_jar(app, origin, file, actor, None).await
+    send_jar(app, origin, file, actor, Target::New { stem: "" }).await
 }
 
-/// Sends a JAR to a new package, or to the `stored` one with this UUID, whose copies the node then repairs and completes.
-/// Nodes are tried in random order.
+/// Deploys an uploaded JAR as a package whose UUID starts with `stem`.
+pub(crate) async fn deploy_upload(
+    app: &AppState,
+    file: &SpooledFile,
+    actor: &Actor,
+    stem: &str,
+) -> Result<JarPackage, ApiError> {
+    send_jar(app, "jar", file, actor, Target::New { stem }).await
+}
+
+/// The package that a JAR is sent to.
+#[derive(Clone, Copy)]
+enum Target<'a> {
+    /// A new one, whose UUID is random after `stem`.
+    New { stem: &'a str },
+    /// The one with this UUID, whose copies the node then repairs and completes.
+    Stored(&'a str),
+}
+
+/// Sends a JAR to a package. Nodes are tried in random order.
 async fn send_jar(
     app: &AppState,
     origin: &'static str,
     file: &SpooledFile,
     actor: &Actor,
-    stored: Option<&str>,
+    target: Target<'_>,
 ) -> Result<JarPackage, ApiError> {
     let (mut last, mut tried) = (error::no_server_node(), HashSet::new());
     loop {
         // A failed try can take as long as a lease, so the nodes are read again.
         let servers = app.live_servers().await?;
-        let deploy = Deploy { origin, copies: copies_for_submission(app, &servers).await? };
+        let deploy = Deploy { origin, copies: copies_for_submission(app).await? as usize };
         let Some((name, node)) = servers.into_iter().find(|(name, _)| tried.insert(name.clone())) else {
             return Err(last.into());
         };
         let Some(address) = node.value.node_address.as_deref() else { continue };
-        let uuid = stored.map_or_else(random_uuid, str::to_owned);
+        let uuid = match target {
+            Target::New { stem } => format!("{stem}{}", &random_uuid()[stem.len()..]),
+            Target::Stored(uuid) => uuid.to_owned(),
+        };
         let unit = jar_unit(&uuid)?;
         match app.nodes.put_file_as(address, &unit, &deploy, file, JAR_PATH, actor).await {
             Ok(response) if response.status.is_success() => {
@@ -159,7 +191,7 @@ async fn send_jar(
             Err(error @ NodeError::NotReached { .. }) => last = error.into(),
             Err(error @ NodeError::Lost { .. }) => {
                 // A stored package is READY whatever has become of this request.
-                if stored.is_none()
+                if matches!(target, Target::New { .. })
                     && let Some(jar) = await_ready(app, &uuid, &unit).await
                 {
                     return Ok(jar);
@@ -213,30 +245,16 @@ pub fn text_of(body: &Value) -> String {
     }
 }
 
-/// Reads the entry classes of a JAR. An unreadable file has none.
-pub async fn inspect(file: &SpooledFile) -> jar::JarInfo {
-    let Ok(opened) = file.open() else { return jar::JarInfo::default() };
-    tokio::task::spawn_blocking(move || jar::inspect(opened)).await.unwrap_or_default()
-}
-
-/// Returns the entry classes of a JAR, and the capabilities without which a node would launch it wrongly under engine
-/// `process`. It fails if this dispatcher cannot open its own copy, which says nothing about the JAR.
-pub(crate) async fn examine(file: &SpooledFile) -> Result<(jar::JarInfo, Capabilities), RestError> {
+/// Reads the entry classes of a JAR. Fails if this dispatcher cannot open its own copy, which says nothing about the JAR.
+pub(crate) async fn examine(file: &SpooledFile) -> Result<jar::JarInfo, RestError> {
     let failed = |error: &dyn std::fmt::Display| {
         RestError::new(
             StatusCode::SERVICE_UNAVAILABLE,
             format!("failed to read the received {}: {error}", file.name),
         )
     };
-    let mut opened = file.open().map_err(|error| failed(&error))?;
-    let examined = tokio::task::spawn_blocking(move || {
-        let info = jar::inspect(&mut opened);
-        let needs_launcher = info.entry_classes.iter().any(|class| check_class_name(class).is_err())
-            || jar::Archive::open(opened)
-                .is_ok_and(|archive| archive.has_nested_jars() || archive.manifest().has_launch_attributes());
-        (info, needs_launcher.then_some(Capability::JAR_LAUNCH).into_iter().collect())
-    });
-    examined.await.map_err(|error| failed(&error))
+    let opened = file.open().map_err(|error| failed(&error))?;
+    tokio::task::spawn_blocking(move || jar::inspect(opened)).await.map_err(|error| failed(&error))
 }
 
 #[cfg(test)]

@@ -42,12 +42,13 @@ impl<'a> Inventory<'a> {
     }
 
     pub fn report(&self) -> Result<StateReport, ApiError> {
-        let mut report = StateReport::default();
-        report.directory.clone_from(&self.listing.directory);
-        report.node.clone_from(&self.node.name);
-        report.entries = self.rows()?;
         let visible = self.app.restrict(self.views[1].clone());
-        report.warnings = uncovered(&visible, &self.selection)?;
+        let mut report = StateReport {
+            directory: self.listing.directory.clone(),
+            node: self.node.name.clone(),
+            entries: self.rows()?,
+            warnings: uncovered(&visible, &self.selection)?,
+        };
         if self.app.audience.is_limited() {
             // The state of a deleted deployment or an ended job may be a private team's.
             report
@@ -107,14 +108,13 @@ async fn list(app: &AppState) -> Result<(Node, StateListing), ApiError> {
     let cause = if servers.is_empty() {
         "no node is alive; start one"
     } else {
-        "that needs a node of this release with engine.flink.state-dir"
+        "that needs a node with engine.flink.state-dir"
     };
     let mut failure =
         ApiError::from(Rejection::wrong_state(format!("no live node can list the state directory: {cause}")));
     for (name, record) in servers {
-        let is_able = [Capability::FLINK_APPLICATIONS, Capability::PRUNING]
-            .map(|it| record.capabilities().contains(it));
-        let Some(address) = record.node_address.clone().filter(|_| is_able == [true; 2]) else { continue };
+        let is_able = record.capabilities().contains(Capability::FLINK_APPLICATIONS);
+        let Some(address) = record.node_address.clone().filter(|_| is_able) else { continue };
         let node = Node { name, address };
         match node.call(app, "list", &()).await {
             Ok(listing) => return Ok((node, listing?)),

@@ -22,7 +22,7 @@ use std::{fs, io};
 
 use job_guard::TAKE_OVER_WITHIN;
 use job_guard::spec::{AttemptDir, ExitRecord, Spec};
-use job_guard::tree::{Obstacle, guarded_below, kill_marked_except};
+use job_guard::tree::{Obstacle, guarded_below, kill_marked};
 use records::JobId;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
@@ -136,15 +136,6 @@ impl WorkDir {
         self.path.join("jobs")
     }
 
-    /// Kills the processes of an earlier run.
-    pub(crate) fn kill_processes(&self) -> Result<(), NodeError> {
-        live_guards(&self.path).iter().for_each(LiveGuard::kill);
-        let killed = kill_attempts(&self.path, Vec::new(), &[])?;
-        killed.map_err(|obstacle| not_killed(&self.jobs(), obstacle))?;
-        remove_stale_pipes(&self.path);
-        Ok(())
-    }
-
     /// Opens the running guards of the node with this name. It looks at no other process.
     pub(crate) fn reattach(&self, node: &str) -> Vec<Survivor> {
         live_guards(&self.path).into_iter().filter_map(|guard| guard.open(node)).collect()
@@ -183,7 +174,7 @@ fn kill_attempts(
             unfinished.push((dir, lock));
         }
     }
-    let killed = kill_marked_except(&format!("{}/", jobs.display()), spared, TAKE_OVER_WITHIN);
+    let killed = kill_marked(&format!("{}/", jobs.display()), spared, TAKE_OVER_WITHIN);
     if killed.is_ok() {
         unfinished.iter().for_each(|(dir, _lock)| dir.remove_launch_files());
     }
@@ -210,15 +201,9 @@ impl Leftover {
 /// Kills the processes of an attempt that has no JobMaster. Blocks, usually for at most a few seconds.
 pub fn kill_left(dir: &AttemptDir) -> Result<(), NodeError> {
     let _lock = take_lock(dir)?;
-    kill_marked_except(&dir.mark(), &[], TAKE_OVER_WITHIN)
-        .map_err(|obstacle| not_killed(dir.path(), obstacle))?;
+    kill_marked(&dir.mark(), &[], TAKE_OVER_WITHIN).map_err(|obstacle| not_killed(dir.path(), obstacle))?;
     dir.remove_launch_files();
     Ok(())
-}
-
-pub(crate) fn each_attempt(jobs: &Path) -> impl Iterator<Item = (JobId, AttemptDir)> + use<> {
-    job_dirs(jobs)
-        .flat_map(|(job, path)| attempts_of(&path).into_iter().map(move |(_, dir)| (job.clone(), dir)))
 }
 
 /// Lists the directory of each job lazily, because a node can hold the output of very many.

@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use meta_types::Command;
-use meta_types::limits::FEATURE_LEVEL;
+use meta_types::limits::{FEATURE_LEVEL, MIN_FEATURE_LEVEL};
 use openraft::async_runtime::WatchReceiver;
 
 use std::sync::Arc;
@@ -90,21 +90,21 @@ impl ClusterMaintenance {
         }
     }
 
-    /// Records the cluster's metadata in the state, or raises the feature level above `known`. While `early` is set, it
-    /// does nothing unless all members respond.
+    /// Records the cluster's metadata in the state, or raises the feature level above `known`. All members must respond,
+    /// except in a new cluster once `early` is no longer set.
     async fn record_metadata(&self, status: &RaftStatus, known: u32, early: bool) {
         let feature_level = match self.common_level(status, known == 0).await {
             Some(level) => level,
-            None if early => return,
-            // A new cluster does not wait indefinitely: it starts at level 1, which is raised later.
-            None => known.max(1),
+            None if early || known > 0 => return,
+            // A new cluster does not wait indefinitely for a member that is down.
+            None => MIN_FEATURE_LEVEL,
         };
         if feature_level <= known {
             return;
         }
         let name = self.cluster_name.clone().into();
         let command = Command::SetCluster { cluster_id: status.cluster_id, name, feature_level };
-        match self.proposer.propose(&command, ATTEMPT_TIMEOUT).await {
+        match self.proposer.propose(None, &command, ATTEMPT_TIMEOUT).await {
             Ok(_) if known > 0 => {
                 tracing::info!(from = known, to = feature_level, "raised the cluster's feature level")
             }
@@ -123,6 +123,14 @@ impl ClusterMaintenance {
             let hello = peers.me.hello(Purpose::Discovery, other.id);
             let addr = &other.member.peer_addr;
             let level = admission::level_of(peers.net.as_ref(), hello, addr, peers.connect_timeout).await;
+            if let Ok(level @ ..MIN_FEATURE_LEVEL) = level {
+                tracing::error!(
+                    name = other.member.name,
+                    level,
+                    required = MIN_FEATURE_LEVEL,
+                    "a member runs an unsupported version of metastored; stop it and upgrade it"
+                );
+            }
             level.or_else(|error| self.discovery.founder_level(other.id).filter(|_| is_new).ok_or(error))
         });
         let levels = futures_util::future::try_join_all(requests).await.ok()?;

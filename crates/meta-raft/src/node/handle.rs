@@ -29,7 +29,6 @@ use crate::monitor::disk_space::{DiskSpace, DiskSpaceMonitor};
 use crate::propose::proposer::Proposer;
 use crate::state::State;
 use crate::state::election_hold::sync_allowance;
-use crate::state::lease_clock::LeaseClock;
 use crate::types::member::{ChangeError, MemberChange};
 use crate::types::metrics::{Latencies, LatencyReport, PeerReport};
 use crate::types::status::{MemberStatus, RaftStatus};
@@ -46,7 +45,6 @@ pub(crate) struct Inner {
     pub(crate) reads: Arc<ReadQueue>,
     pub(crate) state: Arc<State>,
     pub(crate) status: watch::Receiver<RaftStatus>,
-    pub(crate) lease_clock: Arc<LeaseClock>,
     pub(crate) flush_times: Arc<FlushTimes>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) clocks: Arc<ClockService>,
@@ -101,24 +99,16 @@ impl RaftHandle {
     /// across leader changes, for at most `timeout`. The command must have passed [`Core::validate_within`].
     ///
     /// Nothing is sent until the future is polled. Dropping the future does not cancel a command that was already sent.
+    ///
+    /// Flows share the capacity fairly. A command without a flow is the replica's own: it goes first, and is never rejected
+    /// as overload.
     pub fn propose<'a>(
-        &'a self,
-        command: &Command,
-        timeout: Duration,
-    ) -> impl Future<Output = Result<Outcome, ProposeError>> + Send + use<'a> {
-        self.inner.proposer.propose_in(Some(Flow::of(())), command, timeout)
-    }
-
-    /// Like [`Self::propose`], but shares the capacity fairly between flows. A command without a flow is the replica's own:
-    /// it goes first, and is never rejected as overload.
-    #[doc(hidden)]
-    pub fn propose_in<'a>(
         &'a self,
         flow: Option<Flow>,
         command: &Command,
         timeout: Duration,
     ) -> impl Future<Output = Result<Outcome, ProposeError>> + Send + use<'a> {
-        self.inner.proposer.propose_in(flow, command, timeout)
+        self.inner.proposer.propose(flow, command, timeout)
     }
 
     /// Waits until this replica's state includes everything that was committed when this was called.
@@ -126,9 +116,8 @@ impl RaftHandle {
         self.inner.reads.read(self.inner.state.applied(), timeout).await
     }
 
-    /// Compares a clock with the cluster's, through the leader. Returns `None` if the leader's release cannot do that.
-    #[doc(hidden)]
-    pub async fn compare_clocks(&self, query: Query) -> Result<Option<Verdict>, ReadError> {
+    /// Compares a clock with the cluster's, through the leader.
+    pub async fn compare_clocks(&self, query: Query) -> Result<Verdict, ReadError> {
         self.inner.clocks.compare(query).await
     }
 
@@ -169,7 +158,6 @@ impl RaftHandle {
     }
 
     /// Returns for how long the current write or sync of the log has run; zero if there is none.
-    #[doc(hidden)]
     pub fn sync_pending_for(&self) -> Duration {
         self.inner.flush_times.pending_for(&*self.inner.clock)
     }

@@ -138,12 +138,7 @@ impl Launch {
             members: members.clone(),
             reads: self.parts.reads.clone(),
             checkpoints: self.parts.checkpoints.clone(),
-            installer: Installer::new(
-                raft.clone(),
-                log.clone(),
-                self.parts.checkpoints.clone(),
-                self.options.timing.install,
-            ),
+            installer: Installer::new(raft.clone(), log.clone(), self.parts.checkpoints.clone()),
             leader_left,
             suspicion,
             beacons: Beacons::new(self.seams.workers.clone()),
@@ -169,7 +164,7 @@ impl Launch {
         tasks.spawn(self.round_trip_monitor(&status).run());
         tasks.spawn(TableMonitor { checkpoints: self.parts.checkpoints.clone() }.run());
         let Self { disk, peers, parts, seams, .. } = self;
-        let Parts { state, checkpoints, proposer, reads, lease_clock, flush_times, .. } = parts;
+        let Parts { state, checkpoints, proposer, reads, flush_times, .. } = parts;
         let lock = disk.lock;
         let tasks = Tasks { tasks, flusher, checkpoints: checkpoints.clone(), identity, peers, _lock: lock };
         let (wal, tasks) = (disk.wal, Mutex::new(Some(tasks)));
@@ -178,7 +173,6 @@ impl Launch {
             reads,
             state,
             status,
-            lease_clock,
             flush_times,
             clock: seams.clock,
             clocks,
@@ -308,7 +302,6 @@ impl Launch {
             let silence = LeaderSilenceMonitor {
                 raft: raft.clone(),
                 peers: peers.clone(),
-                state: self.parts.state.clone(),
                 status: status.clone(),
                 suspicion: suspicion.clone(),
                 timeout,
@@ -339,8 +332,6 @@ impl Launch {
             disk: self.seams.disk.clone(),
             workers: self.seams.workers.clone(),
             state: self.parts.state.clone(),
-            wal: self.disk.wal.clone(),
-            checkpoints: self.parts.checkpoints.clone(),
             writing: Arc::default(),
         }
     }
@@ -371,11 +362,7 @@ impl Launch {
     }
 
     fn round_trip_monitor(&self, status: &watch::Receiver<RaftStatus>) -> RoundTripMonitor {
-        RoundTripMonitor {
-            state: self.parts.state.clone(),
-            peers: self.peers.clone(),
-            status: status.clone(),
-        }
+        RoundTripMonitor { peers: self.peers.clone(), status: status.clone() }
     }
 
     fn checkpoint_scheduler(

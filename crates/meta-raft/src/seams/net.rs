@@ -102,7 +102,6 @@ impl Listener for TcpPort {
 }
 
 /// An accepted connection, before any handshake.
-#[non_exhaustive]
 pub struct Incoming {
     /// The raw stream.
     pub stream: Box<dyn Connection>,
@@ -124,19 +123,11 @@ impl Incoming {
 }
 
 /// A connection after its handshake.
-#[non_exhaustive]
 pub struct Secured {
     /// The stream that carries the peer protocol.
     pub stream: Box<dyn Connection>,
     /// If set, the caller may act only as the member that this certificate names.
     pub certificate: Option<Arc<dyn MemberCertificate>>,
-}
-
-impl Secured {
-    /// Pairs a stream with the certificate that restricts its caller.
-    pub fn new(stream: Box<dyn Connection>, certificate: Option<Arc<dyn MemberCertificate>>) -> Self {
-        Self { stream, certificate }
-    }
 }
 
 /// Secures the connections of a peer port. It runs in each connection's task, under the handshake deadline.

@@ -78,7 +78,6 @@ impl std::fmt::Display for TableName {
 
 /// A failure to read or write a table.
 #[derive(Debug, Error)]
-#[non_exhaustive]
 pub enum TableError {
     /// The file is missing, corrupt or on a failing disk.
     #[error("{} is damaged: {what}", path.display())]
@@ -170,13 +169,6 @@ impl Tables {
     /// Excludes a table from [`Tables::reusable`].
     pub fn distrust(&self, name: TableName) {
         self.files.lock().distrusted.insert(name);
-    }
-
-    /// Renames a damaged table, so that no checkpoint that has it can be loaded after a restart.
-    pub fn quarantine(&self, name: TableName) -> Result<(), TableError> {
-        let path = self.path(name, "");
-        ignore_missing(self.disk.rename(&path, &self.path(name, DAMAGED))).map_err(TableError::io(&path))?;
-        self.disk.sync_dir(&self.dir).map_err(TableError::io(&self.dir))
     }
 
     /// Deletes all tables except those in `keep` and those that are still in use. Returns true if any is in use.

@@ -9,7 +9,7 @@ use records::{
     jobs::count_load,
     keys::{JobKey, JobOwnerKey, NodeDrainKey, NodeKey, encode_segment},
     nodes,
-    packages::{assign_copies, needed_copies_by_node},
+    packages::needed_copies_by_node,
     record::{Capabilities, Cpus, Enforcement, Node, NodeSeen, Resources, Role},
 };
 use reqwest::Method;
@@ -122,13 +122,14 @@ impl Client<'_> {
 
     /// Deletes the record of a node that has left, and its drain.
     pub async fn forget_node(self, name: &str) -> Result<(), Failure> {
-        let forget = |view: &View| nodes::forget(view, name);
-        match self.commit(&nodes::departures_scope(), "node list --all", forget).await? {
-            true => Ok(()),
-            false => Err(Failure::not_found(format!(
+        // `commit` recognizes its own deletion after a lost response only if the planner then rejects it as not found.
+        let forget = |view: &View| match nodes::forget(view, name)? {
+            plan if plan.is_empty() => Err(Rejection::not_found(format!(
                 "no node named {name} has left the cluster: see metactl node list --all"
             ))),
-        }
+            plan => Ok(plan),
+        };
+        self.commit(&nodes::departures_scope(), "node list --all", forget).await.map(drop)
     }
 
     /// Stops placements on a node.
@@ -147,11 +148,12 @@ impl Client<'_> {
         .await
     }
 
-    /// Moves the jobs that wait for a lost node.
+    /// Moves the jobs that wait for a lost node. A repeated request finds that none waits.
     pub async fn declare_dead(self, node: &str) -> Result<DeclaredDead, Failure> {
-        self.fetch(Method::POST, &format!("/nodes/{}/dead", encode_segment(node)))
-            .await
-            .map_err(|failure| failure.with_check_command("job list"))
+        let (dispatchers, path) =
+            (self.dispatchers().await?, format!("/nodes/{}/dead", encode_segment(node)));
+        let sent = dispatchers.call(Method::POST, &path, true, async |it| Ok(it.timeout(self.timeout())));
+        super::rest::parse(sent.await.map_err(|failure| failure.with_check_command("job list"))?).await
     }
 
     /// Asks the nodes, through a dispatcher, which jobs they run. It needs no quorum.
@@ -189,10 +191,7 @@ impl Client<'_> {
                 let reason = format!("{node} is a dispatcher without JobMasters, so it has no jobs to drain");
                 return Err(Rejection::wrong_state(reason));
             }
-            match deadline.map(|it| it.as_millis().try_into().unwrap_or(u64::MAX)) {
-                Some(duration_ms) => nodes::drain_within(view, node, now, duration_ms),
-                None => nodes::drain(view, node, now.date_ms),
-            }
+            nodes::drain(view, node, now, deadline.map(|it| it.as_millis().try_into().unwrap_or(u64::MAX)))
         };
         self.commit(&nodes::departures_scope(), "node list", drain).await?;
         let check = |view: &View| {
@@ -219,8 +218,6 @@ impl Client<'_> {
         const MIN_PAUSE: Duration = Duration::from_millis(200);
         /// A check reads the records of all packages, so the next one waits this many times as long as that took.
         const REST_FACTOR: u32 = 4;
-        /// The dispatchers assign the others. Those of releases up to 0.5.0 assign none.
-        const ASSIGNED_PER_CHECK: usize = 16;
         let started = Instant::now();
         loop {
             let checked_at = Instant::now();
@@ -235,15 +232,7 @@ impl Client<'_> {
             if started.elapsed() >= timeout {
                 return Ok(None);
             }
-            let pause = MIN_PAUSE.max(checked_at.elapsed() * REST_FACTOR);
-            let is_unassigned =
-                |unit: &&UnitId| assign_copies(&view, unit, false).is_ok_and(|plan| !plan.is_empty());
-            for unit in Vec::from_iter(needed.awaited.iter().filter(is_unassigned).take(ASSIGNED_PER_CHECK)) {
-                // After a failure, the next check finds the package again.
-                let assign = |view: &View| assign_copies(view, unit, false);
-                let _ = self.commit(&Scope::version(unit), "icp list", assign).await;
-            }
-            sleep(pause).await;
+            sleep(MIN_PAUSE.max(checked_at.elapsed() * REST_FACTOR)).await;
         }
     }
 

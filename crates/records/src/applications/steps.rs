@@ -20,7 +20,6 @@ use crate::view::{Scope, View};
 
 /// The credentials of an application in a secured cluster.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Credential {
     secret: Encrypted,
     token_hash: String,
@@ -35,7 +34,6 @@ impl Credential {
 
 /// The random inputs of [`prepare`].
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Preparation {
     ui_key: String,
     credential: Option<Credential>,
@@ -190,14 +188,11 @@ pub fn report_local_state(
 }
 
 /// Selects the records that [`clean_up`] reads.
-#[doc(hidden)]
 pub fn clean_up_scope(id: &JobId) -> Scope {
-    let leader = FlinkLeaderKey { cluster: id.to_string() };
-    Scope::default().and_key(&JobKey::new(id)).and_key(&FlinkApplicationKey::new(id)).and_key(&leader)
+    Scope::default().and_key(&JobKey::new(id)).and_key(&FlinkApplicationKey::new(id))
 }
 
-/// Deletes what is left of an application whose jobs have all ended. Scope: its job's key, its record and, to have it
-/// deleted too, its leader key.
+/// Deletes what is left of an application whose jobs have all ended. Scope: [`clean_up_scope`].
 pub fn clean_up(view: &View, id: &JobId) -> Result<Plan<()>, Rejection> {
     let key = FlinkApplicationKey::new(id);
     if live(view, id)?.is_some() || view.created_at(&key)?.is_none() {
@@ -209,10 +204,7 @@ pub fn clean_up(view: &View, id: &JobId) -> Result<Plan<()>, Rejection> {
         .delete(&key);
     let txn = txn.delete(&SecretKey { name: FlinkApplication::secret_name(id) });
     let txn = txn.delete_prefix(&format!("{}{id}/", FlinkTokenKey::PREFIX));
-    // The lease of a JobManager that was killed would keep its address for as long as `node.outage-timeout`. An absent
-    // key is left out, because a replica of an earlier release denies a dispatcher this write.
-    let leader = FlinkLeaderKey { cluster: id.to_string() };
-    let has_leader = view.knows(&leader) && view.created_at(&leader)?.is_some();
-    let txn = txn.when(has_leader, |txn| txn.delete(&leader));
+    // The lease of a JobManager that was killed would keep its address for as long as `node.outage-timeout`.
+    let txn = txn.delete(&FlinkLeaderKey { cluster: id.to_string() });
     Ok(txn.delete_prefix(&format!("{}{id}/", kinds::FLINK_HA)).returning(()))
 }

@@ -12,7 +12,6 @@ use crate::view::View;
 
 /// A request that was answered with an earlier admission.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct RepeatedRequest {
     /// The run's trigger id.
     pub trigger: TriggerId,
@@ -23,13 +22,6 @@ pub struct RepeatedRequest {
     /// The retention lease for the record. 0 keeps it forever. It must not be a node's: a put with a lease requires
     /// access to all keys of that lease, and a node has none to this record.
     pub retention: LeaseId,
-}
-
-impl RepeatedRequest {
-    /// Creates the request from its fields.
-    pub fn new(trigger: TriggerId, job: JobId, repeat: Repeat, retention: LeaseId) -> Self {
-        Self { trigger, job, repeat, retention }
-    }
 }
 
 /// Adds a repeated request to a job's history. It writes nothing if the job has expired, or if

@@ -16,25 +16,17 @@ const MAX_ID_BYTES: usize = 64;
 
 /// A user's request for a savepoint.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct TakeSavepoint {
     /// The job.
     pub job: JobId,
     /// The idempotency key.
     pub id: String,
-    /// Whether the job stops with the savepoint. Defaults to false.
+    /// Whether the job stops with the savepoint.
     pub stops: bool,
     /// The savepoint's parent directory. Defaults to that of the Flink cluster.
     pub dir: Option<String>,
     /// The wall-clock time.
     pub now_ms: u64,
-}
-
-impl TakeSavepoint {
-    /// Creates a request with the defaults.
-    pub fn new(job: JobId, id: String, now_ms: u64) -> Self {
-        Self { job, id, stops: false, dir: None, now_ms }
-    }
 }
 
 /// Validates the path of a savepoint or of its directory.
@@ -82,7 +74,7 @@ pub fn request_savepoint(view: &View, request: &TakeSavepoint) -> Result<Plan<()
     } else if snapshots.pending().is_some() {
         "has a savepoint operation in progress: try again when it has completed".to_owned()
     } else if snapshots.interval_ms.is_none() {
-        "is not running yet, or its node is of an earlier release".to_owned()
+        "is not running yet".to_owned()
     } else {
         return Ok(send(id, &job, action, Some(&request.id), dir.as_deref(), *now_ms).returning(()));
     };

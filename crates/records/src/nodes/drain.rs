@@ -3,29 +3,26 @@
 use super::servers_line;
 use crate::keys::{NodeDrainKey, NodeKey, NodeSeenKey};
 use crate::plan::{Plan, TxnBuilder};
-use crate::record::{Capability, Job, JobRole, NodeDrain, Role};
+use crate::record::{Job, JobRole, NodeDrain, Role};
 use crate::refusal::Rejection;
 use crate::time::{Deadline, Now};
 use crate::view::View;
 
 /// Requests that a node take no new jobs and release those that may move. A job whose main() may start only once stays
-/// until it ends. Scope: [`crate::Scope::nodes`].
-pub fn drain(view: &View, node: &str, now_ms: u64) -> Result<Plan<()>, Rejection> {
-    close(view, node, NodeDrain { since_ms: now_ms, ..NodeDrain::default() })
-}
-
-/// Like [`drain`], but batch jobs stay until they end, or until `deadline_ms`. Scope: [`crate::Scope::nodes`].
-pub fn drain_until(view: &View, node: &str, now_ms: u64, deadline_ms: u64) -> Result<Plan<()>, Rejection> {
-    drain_within(view, node, now_ms.min(deadline_ms).into(), deadline_ms.saturating_sub(now_ms))
-}
-
-/// Like [`drain_until`], with a deadline that no wall clock moves.
-#[doc(hidden)]
-pub fn drain_within(view: &View, node: &str, now: Now, duration_ms: u64) -> Result<Plan<()>, Rejection> {
+/// until it ends. With `within_ms`, batch jobs stay until they end, or for that long. Scope: [`crate::Scope::nodes`].
+pub fn drain(
+    view: &View,
+    node: &str,
+    now: impl Into<Now>,
+    within_ms: Option<u64>,
+) -> Result<Plan<()>, Rejection> {
+    let now = now.into();
     let mut record = NodeDrain { since_ms: now.date_ms, ..NodeDrain::default() };
-    let deadline = now.after(duration_ms);
-    record.set_deadline_ms(Some(deadline.date_ms));
-    record.set_steady_deadline_ms(deadline.steady_ms);
+    if let Some(duration_ms) = within_ms {
+        let deadline = now.after(duration_ms);
+        record.set_deadline_ms(Some(deadline.date_ms));
+        record.set_steady_deadline_ms(deadline.steady_ms);
+    }
     close(view, node, record)
 }
 
@@ -39,7 +36,6 @@ pub fn cordon(view: &View, node: &str, now_ms: u64) -> Result<Plan<()>, Rejectio
 }
 
 /// Like [`cordon`], but ends a drain.
-#[doc(hidden)]
 pub fn only_cordon(view: &View, node: &str, now_ms: u64) -> Result<Plan<()>, Rejection> {
     let mut record = NodeDrain { since_ms: now_ms, ..NodeDrain::default() };
     record.set_cordon(true);
@@ -64,12 +60,6 @@ fn close(view: &View, node: &str, record: NodeDrain) -> Result<Plan<()>, Rejecti
             let line = servers_line(view)?;
             return Err(Rejection::wrong_state(format!(
                 "node {node} runs no jobs: nothing to drain; {line}"
-            )));
-        }
-        Some(found) if !is_plain && !found.capabilities().contains(Capability::CORDON) => {
-            return Err(Rejection::wrong_state(format!(
-                "node {node} is of an earlier release, and would move its jobs at once: upgrade it, or drain it \
-                 without a deadline"
             )));
         }
         Some(_) => {}
@@ -103,7 +93,6 @@ pub fn is_cordoned(view: &View, node: &str) -> Result<bool, Rejection> {
 }
 
 /// Returns from when a started job must leave the node, or `None` if it may stay. An unreadable request counts as a drain.
-#[doc(hidden)]
 pub fn leaves_at(view: &View, node: &str, job: &Job) -> Result<Option<Deadline>, Rejection> {
     if !is_draining(view, node)? {
         return Ok(None);
@@ -116,7 +105,6 @@ pub fn leaves_at(view: &View, node: &str, job: &Job) -> Result<Option<Deadline>,
 }
 
 /// True if a started job must leave the node now.
-#[doc(hidden)]
 pub fn must_leave(view: &View, node: &str, job: &Job, now: Now) -> bool {
     let Ok(Some(mut deadline)) = leaves_at(view, node, job) else { return false };
     let drain = view.readable(&NodeDrainKey { node: node.into() }).ok().flatten();

@@ -2,9 +2,7 @@
 
 mod departures;
 mod drain;
-#[doc(hidden)]
 pub mod failing;
-#[doc(hidden)]
 pub mod faults;
 pub(crate) mod freeze;
 mod register;
@@ -12,7 +10,7 @@ mod register;
 use meta_client::Stored;
 
 use crate::keys::NodeKey;
-use crate::record::{Capability, Job, Node, NodeRef};
+use crate::record::{Capability, Node, NodeRef};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -20,12 +18,8 @@ pub use departures::{
     DEPARTED_RETENTION, MAX_DEPARTED, departed, departures_scope, forget, mark_stopped, settle_departures,
 };
 pub(crate) use drain::is_batch;
-pub use drain::{
-    cancel_drain, cordon, drain, drain_until, drain_within, is_cordoned, is_draining, leaves_at, must_leave,
-    only_cordon,
-};
+pub use drain::{cancel_drain, cordon, drain, is_cordoned, is_draining, leaves_at, must_leave, only_cordon};
 pub use register::{Register, end_registration, register, say_stopping, update};
-#[doc(hidden)]
 pub use register::{register_unless_reserved, report_overload, reserve_name, reserving_lease};
 
 /// True if this incarnation of the node is still registered.
@@ -71,17 +65,9 @@ pub fn live_servers(view: &View) -> Result<Vec<(NodeRef, Stored<Node>)>, Rejecti
 }
 
 /// Returns the name of a registered dispatcher that lacks a capability. Scope: the nodes.
-#[doc(hidden)]
 pub fn dispatcher_without(view: &View, capability: Capability) -> Result<Option<String>, Rejection> {
     let lacks = |node: &Node| node.is_dispatcher() && !node.capabilities().contains(capability);
     Ok(live(view)?.into_iter().find(|(_, node)| lacks(node)).map(|(id, _)| id.node))
-}
-
-/// True if the node of a job's last attempt is registered, and has a capability.
-pub(crate) fn has_capable_owner(view: &View, job: &Job, capability: Capability) -> Result<bool, Rejection> {
-    let Some(attempt) = job.attempts.last() else { return Ok(false) };
-    let node = view.readable(&NodeKey::new(&attempt.owner.node))?;
-    Ok(node.is_some_and(|node| node.capabilities().contains(capability)))
 }
 
 /// True if a node with this name is registered.

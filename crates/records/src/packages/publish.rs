@@ -14,7 +14,7 @@ use crate::keys::{CopyKey, NodeKey, ReqKey, UnitKey, below};
 use crate::names::UnitId;
 use crate::nodes;
 use crate::plan::{Plan, TxnBuilder, put_kept};
-use crate::record::{Capability, Copy, CopyState, Manifest, Policy, ReqOutcome, Unit, UnitOrigin, UnitState};
+use crate::record::{Copy, CopyState, Manifest, Policy, ReqOutcome, Unit, UnitOrigin, UnitState};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -50,9 +50,6 @@ pub fn announce(
     record.manifest = Some(digest.into());
     record.bytes = manifest.bytes();
     record.files = manifest.files.len() as u64;
-    if manifest.has_modes() {
-        record.require(Capability::FILE_MODES);
-    }
     let txn = hold_manifest(view, TxnBuilder::new().if_unchanged(&key, &found), unit, digest, manifest)?;
     Ok(txn.put_unit(view, &key, &record).returning(()))
 }
@@ -82,15 +79,15 @@ pub enum Progress {
 /// that failed makes the operation fail unless the policy is met without it. Scope: [`crate::Scope::package`].
 pub fn progress(view: &View, unit: &UnitId, op: &str) -> Result<Progress, Rejection> {
     let (_, found) = unit_of_op(view, unit, op)?;
-    judge(view, unit, &found, &target_states(view, unit, &found)?)
+    judge(view, &found, &target_states(view, unit, &found)?)
 }
 
-fn judge(view: &View, unit: &UnitId, found: &Unit, states: &TargetStates) -> Result<Progress, Rejection> {
+fn judge(view: &View, found: &Unit, states: &TargetStates) -> Result<Progress, Rejection> {
     if states.live == 0 {
         return Ok(Progress::NobodyLeft);
     }
     if matches!(found.policy, Policy::Copies(_)) {
-        return Ok(judge_copies(&Sites::of(view)?, found, Goal::needed(unit, found), states));
+        return Ok(judge_copies(&Sites::of(view)?, found, Goal::needed(found), states));
     }
     if states.present.len() >= required(found.policy, states.live) {
         return Ok(Progress::Enough);
@@ -133,7 +130,7 @@ pub fn ready(view: &View, unit: &UnitId, op: &str, epoch: u64) -> Result<Plan<()
         return Err(Rejection::wrong_state(format!("{unit} has no content yet")));
     }
     let states = target_states(view, unit, &found)?;
-    if judge(view, unit, &found, &states)? != Progress::Enough {
+    if judge(view, &found, &states)? != Progress::Enough {
         return Err(Rejection::not_yet(format!("{unit} is not yet on enough nodes")));
     }
     let mut record = found.value.clone();

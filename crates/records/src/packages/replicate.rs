@@ -16,21 +16,15 @@ use crate::refusal::Rejection;
 use crate::view::View;
 
 /// The incarnation in a copy record that a dispatcher has written for the node.
-#[doc(hidden)]
 pub const ASSIGNED: Revision = 0;
 
-/// Returns the additional nodes that should fetch the package. Every process computes the same result.
-///
-/// A copy record counts until it is deleted after its node's grace period, so a restart causes no replication. A node
-/// whose copy failed is skipped. A copy on a drained node counts only if no other node can take one.
-/// A package without a live, intact copy has no source to fetch from.
-/// Scope: [`crate::Scope::package`].
-pub fn substitutes(view: &View, unit: &UnitId, found: &Unit) -> Result<Vec<String>, Rejection> {
-    Sites::of(view)?.substitutes(view, unit, found)
-}
-
 impl Sites {
-    /// Like [`substitutes`], for a caller that examines many packages.
+    /// Returns the additional nodes that should fetch the package. Every process computes the same result.
+    ///
+    /// A copy record counts until it is deleted after its node's grace period, so a restart causes no replication. A node
+    /// whose copy failed is skipped. A copy on a drained node counts only if no other node can take one.
+    /// A package without a live, intact copy has no source to fetch from.
+    /// Scope: [`crate::Scope::package`].
     pub fn substitutes(&self, view: &View, unit: &UnitId, found: &Unit) -> Result<Vec<String>, Rejection> {
         if found.state != UnitState::Ready {
             return Ok(Vec::new());
@@ -47,7 +41,7 @@ impl Sites {
         let starting = found.targets.iter().filter(|node| self.is_alive(node) && !has_row(node));
         let holding = rows.iter().filter(|(_, copy)| counts(copy.state)).map(|(key, _)| &key.node);
         let mut holders: Vec<&str> = holding.chain(starting).map(String::as_str).collect();
-        let goal = Goal::needed(unit, found).kept(found);
+        let goal = Goal::needed(found).kept(found);
         let staying: Vec<&str> = holders.iter().copied().filter(|node| !self.is_drained(node)).collect();
         let may_stay = |node: &str| !has_row(node) && !self.is_drained(node);
         let mut added: Vec<&str> = self.additions(found, goal, &staying, may_stay).collect();
@@ -59,7 +53,6 @@ impl Sites {
 
 /// Makes the [`substitutes`] fetch a READY package, by recording their copies as FETCHING. With `has_new_source`, the nodes
 /// that have failed to fetch it try again at once. Scope: [`crate::Scope::package`].
-#[doc(hidden)]
 pub fn assign_copies(view: &View, unit: &UnitId, has_new_source: bool) -> Result<Plan<()>, Rejection> {
     let key = UnitKey::new(unit);
     let found = view.get(&key)?.filter(|found| found.state == UnitState::Ready);
@@ -94,7 +87,6 @@ pub fn assign_copies(view: &View, unit: &UnitId, has_new_source: bool) -> Result
 
 /// Returns the nodes that must join `holders` before a further submission may rely on a package, which then needs `copies`.
 /// Those that have `failed` are skipped. Scope: the package's key and the nodes.
-#[doc(hidden)]
 pub fn lacking_holders(
     view: &View,
     unit: &UnitId,
@@ -117,8 +109,7 @@ pub fn stand_in(view: &View, unit: &UnitId, op: &str, epoch: u64) -> Result<Plan
     }
     let (sites, states) = (Sites::of(view)?, target_states(view, unit, &found)?);
     let is_new = |node: &str| !found.targets.iter().any(|target| target == node);
-    let Some(next) = sites.additions(&found, Goal::needed(unit, &found), &states.usable(), is_new).next()
-    else {
+    let Some(next) = sites.additions(&found, Goal::needed(&found), &states.usable(), is_new).next() else {
         // The caller may have seen the failure in an older view.
         let continues = matches!(progress(view, unit, op)?, Progress::Waiting { .. } | Progress::Enough);
         return Ok(Plan::already(continues));

@@ -17,23 +17,20 @@ use std::collections::{BTreeMap, HashMap};
 
 use meta_types::Revision;
 
-use super::content_named::is_content_named;
 use crate::keys::NodeDrainKey;
-use crate::names::UnitId;
 use crate::nodes;
 use crate::parsed::mod_revision;
 use crate::rank::rank;
-use crate::record::{Capabilities, Capability, Node, Policy, Unit, UnitOrigin};
+use crate::record::{Node, Policy, Unit, UnitOrigin};
 use crate::refusal::Rejection;
 use crate::view::View;
 
 /// The number of nodes that keep what a submission has brought. A deployment outlives many failures of hosts.
-const KEPT_COPIES: usize = 4;
+pub(crate) const KEPT_COPIES: usize = 4;
 /// The number of zones that survives the loss of one.
 const NEEDED_ZONES: usize = 2;
 
 /// Returns the number of copies that a submission needs before it is acknowledged, if the store has this many voters.
-#[doc(hidden)]
 pub fn needed_copies(voters: usize) -> u32 {
     let tolerated_failures = voters.saturating_sub(1) / 2;
     u32::try_from(tolerated_failures + 1).unwrap_or(u32::MAX).max(2)
@@ -49,15 +46,10 @@ pub(super) struct Goal {
 
 impl Goal {
     /// Returns the copies with which a package is READY, and not DEGRADED.
-    pub(super) fn needed(unit: &UnitId, found: &Unit) -> Self {
-        let targets = found.targets.len();
+    pub(super) fn needed(found: &Unit) -> Self {
         match found.policy {
             Policy::Copies(copies) => Self { copies: (copies as usize).max(1), spreads: true },
-            // Releases up to 0.4.0 have put a job's local file on all nodes.
-            Policy::All if found.origin == UnitOrigin::Private && is_content_named(unit) => {
-                Self { copies: targets.clamp(1, KEPT_COPIES), spreads: true }
-            }
-            policy => Self { copies: required(policy, targets), spreads: false },
+            policy => Self { copies: required(policy, found.targets.len()), spreads: false },
         }
     }
 
@@ -93,7 +85,6 @@ struct Site {
     /// The revision of its drain request. A cordon is none.
     drained_at: Option<Revision>,
     is_full: bool,
-    capabilities: Capabilities,
 }
 
 impl Site {
@@ -107,13 +98,11 @@ impl Site {
             is_leaving: node.stopping || is_closed,
             drained_at: is_drained.then(|| mod_revision(view, &NodeDrainKey { node: name.into() })),
             is_full: node.disk_problem().is_some(),
-            capabilities: node.capabilities(),
         })
     }
 }
 
 /// The live nodes by name, parsed once for any number of packages.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct Sites(BTreeMap<String, Site>);
 
@@ -145,7 +134,7 @@ impl Sites {
     }
 
     /// Returns the nodes, best first, that bring `holders` as close to the goal as the cluster allows. They are live, have
-    /// disk space, can store the package, and pass `is_candidate`. Every process computes the same result.
+    /// disk space, and pass `is_candidate`. Every process computes the same result.
     pub(super) fn additions<'a>(
         &'a self,
         package: &'a Unit,
@@ -155,11 +144,10 @@ impl Sites {
     ) -> impl Iterator<Item = &'a str> {
         let mut held = Spread::new(goal);
         holders.iter().for_each(|node| held.add(self.0.get(*node)));
-        let requirements = package.requirements();
         let mut candidates = Vec::new();
         for (node, site) in &self.0 {
-            let is_suitable = !site.is_full && site.capabilities.covers(&requirements);
-            if held.gain(site) > 0 && is_suitable && !holders.contains(&node.as_str()) && is_candidate(node) {
+            if held.gain(site) > 0 && !site.is_full && !holders.contains(&node.as_str()) && is_candidate(node)
+            {
                 candidates.push((node.as_str(), site));
             }
         }
@@ -167,15 +155,7 @@ impl Sites {
             candidates.retain(|(_, site)| held.gain(site) > 0);
             let best = (0..candidates.len()).min_by_key(|index| {
                 let (node, site) = candidates[*index];
-                // A node of an earlier release has another rule, and may not notice that it was chosen as a substitute.
-                let is_older = !site.capabilities.contains(Capability::SPREAD_COPIES);
-                (
-                    Reverse(held.gain(site)),
-                    site.is_leaving,
-                    is_older,
-                    held.neighbours(site),
-                    rank(&package.op, node),
-                )
+                (Reverse(held.gain(site)), site.is_leaving, held.neighbours(site), rank(&package.op, node))
             })?;
             let (node, site) = candidates.swap_remove(best);
             held.add(Some(site));
@@ -240,7 +220,7 @@ mod tests {
     fn only_a_stored_package_that_says_it_is_for_all_nodes_gains_copies() {
         let mut package: Unit =
             from_bytes(include_bytes!("../../testdata/package-for-all-nodes.json")).unwrap();
-        let kept = |package: &Unit| Goal::needed(&"lib:1".parse().unwrap(), package).kept(package).copies;
+        let kept = |package: &Unit| Goal::needed(package).kept(package).copies;
         assert_eq!(kept(&package), KEPT_COPIES);
         package.extra.clear();
         assert_eq!(kept(&package), 1);

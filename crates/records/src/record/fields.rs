@@ -1,7 +1,6 @@
 //! Declares the typed fields that a record stores in its `extra`.
 //!
-//! Programs build the released record structs by literal, so those cannot grow. A later field is stored in `extra`,
-//! which every release preserves when it rewrites a record, and [`fields!`] gives it a type and accessors.
+//! Every release preserves `extra` when it rewrites a record. [`fields!`] gives a field there a type and accessors.
 
 use meta_client::{Extra, RecordError};
 use serde::{Deserialize, Serialize};
@@ -32,7 +31,6 @@ pub trait Owned {
 }
 
 /// A record that can be handed to a team.
-#[doc(hidden)]
 pub trait Transferable: Owned + Clone {
     /// Replaces the owner, and keeps the creator.
     fn set_owner(&mut self, owner: &str);

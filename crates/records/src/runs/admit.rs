@@ -12,7 +12,7 @@ use meta_types::controls::{Control, active};
 use super::code::identify;
 use super::hold::first_request;
 use super::request::differing_fields;
-use crate::keys::{JobKey, NodeKey, PinKey, RunKey, RunOwnerKey, RunTokenKey, UnitKey};
+use crate::keys::{JobKey, NodeKey, PinKey, RunKey, RunOwnerKey, RunTokenKey};
 use crate::names::{JobId, TriggerId};
 use crate::ownership::Actor;
 use crate::packages::{are_same_packages, guard_ready, resembles_deployment};
@@ -30,7 +30,6 @@ use crate::{applications, nodes, secrets};
 pub const MAX_PACKAGES: usize = 32;
 
 /// Fails if a run has too many different packages besides its JAR.
-#[doc(hidden)]
 pub fn check_package_count(count: usize) -> Result<(), Rejection> {
     if count < MAX_PACKAGES {
         return Ok(());
@@ -43,7 +42,6 @@ pub fn check_package_count(count: usize) -> Result<(), Rejection> {
 
 /// A request to create a run and its job.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Admission {
     /// The run's trigger id.
     pub trigger: TriggerId,
@@ -55,7 +53,7 @@ pub struct Admission {
     pub actor: Actor,
     /// The user who triggered or backfilled a schedule's run. Rights and ownership stay those of `actor`. Defaults to none.
     pub started_by: Option<String>,
-    /// The capabilities that the job requires beyond those of its packages and its configuration. Defaults to none.
+    /// The capabilities that the job requires beyond those of its configuration. Defaults to none.
     pub requires: Capabilities,
     /// The job's id: the request's, or 128 random bits.
     pub job: JobId,
@@ -72,7 +70,6 @@ pub struct Admission {
     /// The wall-clock time, for display only. Defaults to 0.
     pub now_ms: u64,
     /// The value of [`Job::readable_state`], which the caller has authorized. Defaults to none.
-    #[doc(hidden)]
     pub readable_state: BTreeSet<String>,
     /// The value of [`Job::state_name`].
     pub(crate) state_name: Option<String>,
@@ -141,7 +138,6 @@ impl Admission {
 
 /// The part of an [`Admission`] that decides whether it repeats an earlier one.
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub struct Lookup<'a> {
     /// The run's trigger id.
     pub trigger: &'a TriggerId,
@@ -151,18 +147,6 @@ pub struct Lookup<'a> {
     pub options: &'a RunOptions,
     /// The submitter.
     pub actor: &'a Actor,
-}
-
-impl<'a> Lookup<'a> {
-    /// Creates the request from its fields.
-    pub fn new(
-        trigger: &'a TriggerId,
-        stated: &'a StatedRequest,
-        options: &'a RunOptions,
-        actor: &'a Actor,
-    ) -> Self {
-        Self { trigger, stated, options, actor }
-    }
 }
 
 /// The result of an admission. An equal retry gets the same job and program.
@@ -265,7 +249,12 @@ fn same_request(
 /// Admits the run. Scope: [`crate::Scope::run`], the job, the nodes and the key of every package of the spec.
 pub fn admit_run(view: &View, request: &Admission) -> Result<Plan<Admitted>, Rejection> {
     let options = request.options.clone().validated()?;
-    let lookup = Lookup::new(&request.trigger, &request.stated, &options, &request.actor);
+    let lookup = Lookup {
+        trigger: &request.trigger,
+        stated: &request.stated,
+        options: &options,
+        actor: &request.actor,
+    };
     if let Some(earlier) = find_admitted(view, lookup)? {
         return Ok(Plan::already(earlier));
     }
@@ -351,7 +340,6 @@ pub(crate) fn new_job(view: &View, request: &Admission) -> Result<Job, Rejection
     job.set_scaling(request.scaling.clone());
     job.set_failed_on(request.failed_on.clone());
     job.require(request.requires.clone());
-    job.require(package_requirements(view, &job)?);
     Ok(job)
 }
 
@@ -384,16 +372,6 @@ fn pin_packages(view: &View, mut txn: TxnBuilder, request: &Admission) -> Result
         txn = txn.put(&PinKey::new(&package.unit, &request.job), &pin);
     }
     Ok(txn)
-}
-
-fn package_requirements(view: &View, job: &Job) -> Result<Capabilities, Rejection> {
-    let mut required = Capabilities::default();
-    for package in job.packages() {
-        if let Some(unit) = view.get(&UnitKey::new(&package.unit))? {
-            required.merge(unit.requirements());
-        }
-    }
-    Ok(required)
 }
 
 fn new_run(request: &Admission) -> Run {

@@ -15,7 +15,6 @@ mod cron_fields;
 mod deletion;
 mod due_times;
 mod history;
-mod import;
 mod ledger;
 mod rewind;
 mod run;
@@ -26,17 +25,17 @@ mod trigger;
 
 pub use advance::{Advance, Advanced, advance, advance_scope};
 pub use backfill::{BackfillRequest, Selection};
-#[doc(hidden)]
 pub use change::record_after;
 pub use change::{
     MAX_SCHEDULES, ScheduleChange, ScheduleChanged, ScheduleRequest, change, change_scope, check_name,
     mark_all_restored, preview,
 };
 pub use due_times::{DueState, DueTimes};
-#[doc(hidden)]
+pub(crate) use history::MAX_ENTRIES;
 pub use run::trial;
 pub use run::{PLACEHOLDERS, due_time_of, pinned_runs, run_at};
 pub use stall::why_stalled;
 pub use status::{ScheduleStatus, policy_fields, preferred_dispatcher};
+pub(crate) use timetable::MAX_COUNTED;
 pub use timetable::{MAX_PREVIEW, Timetable};
 pub use trigger::TriggerRequest;

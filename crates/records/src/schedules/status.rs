@@ -19,7 +19,6 @@ const MANY_OVERLAPS: u64 = 3;
 /// What a schedule is doing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum ScheduleStatus {
     /// It starts its runs.
     Scheduled,
@@ -175,7 +174,7 @@ impl Schedule {
     pub fn problem(&self, name: &str, now_ms: u64) -> Option<String> {
         if !self.paused && self.timetable().is_ok_and(|table| self.is_ahead(&table, now_ms)) {
             return Some(format!(
-                "a clock that was ahead has advanced it: upgrade all dispatchers, or run metactl schedule resume {name}"
+                "a clock that was ahead has advanced it: run metactl schedule resume {name}"
             ));
         }
         let stall = self.stall.as_ref().map(|it| format!("run {} cannot start: {}", it.trigger, it.reason));

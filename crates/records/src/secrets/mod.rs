@@ -202,8 +202,8 @@ pub(crate) fn resolve(
     job: &Job,
     cipher: &dyn Cipher,
 ) -> Result<BTreeMap<String, Vec<u8>>, String> {
-    let grant = grant_of(view, id, job)
-        .ok_or("the run has no readable grant for its secrets: submit it to an upgraded dispatcher")?;
+    let grant =
+        grant_of(view, id, job).ok_or("the run has no readable grant for its secrets: submit it again")?;
     let mut values = BTreeMap::new();
     for name in &grant.names {
         let secret = view
@@ -316,13 +316,12 @@ pub(crate) fn seal(
 
 /// A request to create or replace a secret.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct PutSecret {
     /// The secret's name.
     pub name: String,
     /// The new value.
     pub value: Encrypted,
-    /// The users and the teams who may use it besides its owner. Defaults to `None`, which keeps the list.
+    /// The users and the teams who may use it besides its owner. `None` keeps the list.
     pub allowed: Option<BTreeSet<String>>,
     /// Who puts it.
     pub actor: Actor,
@@ -331,11 +330,6 @@ pub struct PutSecret {
 }
 
 impl PutSecret {
-    /// Creates a request with the default.
-    pub fn new(name: String, value: Encrypted, actor: Actor, now_ms: u64) -> Self {
-        Self { name, value, allowed: None, actor, now_ms }
-    }
-
     /// Fails if the secrets would exceed their total size. `view` may be stale. Scope: all secrets.
     pub fn check_capacity(&self, view: &View) -> Result<(), Rejection> {
         let own = SecretKey::new(&self.name).encode();

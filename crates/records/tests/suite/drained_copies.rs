@@ -1,9 +1,9 @@
 //! Tests that packages gain copies when nodes are drained or join, and what a drain waits for. A *cordon* only
 //! closes a node to new jobs. A *drain* also moves its jobs and its copies of packages to other nodes.
 
-use records::keys::{NodeDrainKey, NodeKey, UnitKey};
-use records::packages::{self, NeededCopies, Remove, Reserve, Targets, needed_copies_by_node, substitutes};
-use records::record::{Capability, PackageRef, Policy, UnitOrigin};
+use records::keys::{NodeDrainKey, UnitKey};
+use records::packages::{self, NeededCopies, Remove, Reserve, Sites, Targets, needed_copies_by_node};
+use records::record::{PackageRef, Policy, UnitOrigin};
 use records::{UnitId, nodes};
 
 use crate::world::{
@@ -27,7 +27,10 @@ fn report_present(world: &World, request: &Reserve, node: &Proc) {
 /// Returns the nodes that should fetch another copy of the package.
 fn assigned(world: &World, unit: &UnitId) -> Vec<String> {
     let view = world.view();
-    let mut nodes = substitutes(&view, unit, &view.get(&UnitKey::new(unit)).unwrap().unwrap()).unwrap();
+    let mut nodes = Sites::of(&view)
+        .unwrap()
+        .substitutes(&view, unit, &view.get(&UnitKey::new(unit)).unwrap().unwrap())
+        .unwrap();
     nodes.sort();
     nodes
 }
@@ -39,7 +42,7 @@ fn needed(world: &World, node: &str) -> NeededCopies {
 }
 
 fn drain(world: &World, node: &str) {
-    world.must(|view| nodes::drain(view, node, NOW_MS));
+    world.must(|view| nodes::drain(view, node, NOW_MS, None));
 }
 
 fn only_on(node: &Proc) -> Reserve {
@@ -69,10 +72,6 @@ fn a_drain_waits_until_another_node_has_the_copy_and_a_cordon_moves_none() {
     let (a, b, _c) = (world.server("a"), world.server("b"), world.server("c"));
     let request = only_on(&a);
     create(&world, &request, &[&a]);
-    // A cordon is rejected for a node that does not advertise support for it.
-    let mut record = world.view().get(&NodeKey::new(&a.me.node)).unwrap().unwrap().value;
-    record.advertise(Capability::CORDON);
-    world.must(|view| nodes::update(view, &a.me, &record));
     world.must(|view| nodes::cordon(view, "a", NOW_MS));
     assert_eq!(assigned(&world, &request.unit), NO_NODES);
     assert_eq!(needed(&world, "a"), NeededCopies::default());

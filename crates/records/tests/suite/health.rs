@@ -11,7 +11,7 @@ use records::record::{NodeSeen, Role};
 use records::{Class, TxnBuilder};
 use serde_json::json;
 
-use crate::world::{FullChecks, Proc, World, node};
+use crate::world::{FullChecks, Proc, World};
 
 fn stop_at_ms(world: &World, proc: &Proc, now_ms: u64) {
     world.must(|view| nodes::mark_stopped(view, &proc.me, now_ms));
@@ -84,28 +84,6 @@ fn a_departed_node_is_remembered_until_it_expires_returns_or_is_forgotten() {
     assert!(world.must(|view| nodes::forget(view, "a")));
     assert!(!world.must(|view| nodes::forget(view, "a")));
     // Revoking the retention lease expires the remembered departures.
-    world.kill(&keeper);
-    assert_eq!(departed(&world), [lost("keeper", None)]);
-}
-
-#[test]
-fn a_process_of_an_earlier_release_is_not_mistaken_for_its_predecessor() {
-    let world = World::default();
-    let (first, keeper) = (world.server("a"), world.server("keeper"));
-    world.kill(&first);
-    // A process of an earlier release takes the name `a`. It writes only its registration, so the record of the lost
-    // predecessor is stale, and must be deleted.
-    let (key, old_release_record) = (NodeKey::new(&"a".into()), node(&[Role::Jobmaster], 1, "released"));
-    world
-        .commit(
-            TxnBuilder::new()
-                .if_absent(&key)
-                .put_leased(&key, &old_release_record, keeper.lease)
-                .returning(()),
-        )
-        .unwrap();
-    world.must(|view| nodes::settle_departures(view, keeper.lease, 1));
-    // The new process shares the lease of `keeper`, so both leave now. A stale record would list `a` as lost again.
     world.kill(&keeper);
     assert_eq!(departed(&world), [lost("keeper", None)]);
 }
@@ -206,22 +184,16 @@ fn lost_nodes_and_packages_degrade_a_cluster_and_a_clean_stop_does_not() {
 }
 
 #[test]
-fn only_a_current_failure_of_the_flink_probe_is_a_reason() {
+fn the_failed_probes_of_one_flink_cluster_are_one_reason() {
     let world = World::default();
-    let mut rows = Vec::new();
-    // The probe of node c has succeeded since its last error.
-    let last_run = 9;
-    for (name, failed_at) in [("a", last_run), ("b", last_run), ("c", last_run - 1)] {
+    for name in ["a", "b", "c"] {
         let me = world.server(name).me;
         let mut record = world.view().get(&NodeKey::new(&me.node)).unwrap().unwrap().value;
         record.flink = Some("flink:8081".into());
         world.must(|view| nodes::update(view, &me, &record));
-        let error = json!({ "at": failed_at, "text": "refused" });
-        rows.push(json!({ "node": name, "name": "flink-probe", "last-run": last_run, "last-error": error }));
     }
     let mut observed = with_replicas_up(3);
-    #[allow(deprecated)]
-    observed.add_reconcilers(&rows);
+    observed.flink_errors.extend(["a", "b"].map(|node| (node.to_owned(), "refused".to_owned())));
     let reasons = assess(&observed, Some(&world.view())).unwrap().reasons;
     let texts: Vec<_> = reasons.iter().map(|reason| reason.text.as_str()).collect();
     assert_eq!(texts, ["the Flink cluster at flink:8081 is unreachable from node a and 1 more: refused"]);
@@ -274,7 +246,7 @@ fn a_node_with_a_full_disk_is_reported_and_gets_no_jobs_even_as_the_last_one() {
         kinds(&assess(&with_replicas_up(3), Some(&world.view())).unwrap()),
         [ReasonKind::NodeDiskFull]
     );
-    let is_closed = || records::jobs::free_slots(&world.view(), None).unwrap()[&full.me].closed;
+    let is_closed = || world.slots_of(&full).closed;
     assert!(is_closed());
     world.kill(&other);
     assert!(is_closed());

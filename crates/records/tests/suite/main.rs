@@ -7,7 +7,6 @@
 mod budget;
 mod cancel;
 mod capabilities;
-mod compat;
 mod copies;
 mod counterexamples;
 mod deployments;
@@ -37,6 +36,8 @@ mod listing;
 mod live;
 mod manifests;
 mod many;
+mod migrations;
+mod old_versions;
 mod ownership;
 mod package_campaign;
 mod package_inspection;

@@ -23,7 +23,7 @@ use crate::state::AppState;
         ("deadline" = Option<String>, Query, description = "How long batch jobs may stay in order to finish, such as 30m")),
     responses((status = 200, description = "The drain is requested", body = Object),
         (status = 404, description = "No known node has this name", body = ErrorResponse),
-        (status = 409, description = "The process is not a node, or is too old for a deadline", body = ErrorResponse)))]
+        (status = 409, description = "The process is not a node", body = ErrorResponse)))]
 pub(crate) async fn drain(
     State(app): State<AppState>,
     Path(node): Path<String>,
@@ -33,11 +33,7 @@ pub(crate) async fn drain(
     let deadline = query.non_empty("deadline").map(str::parse::<TimeLimit>).transpose();
     let deadline = deadline.map_err(|error| bad_request(format!("deadline: {error}")))?;
     let now = app.clock.now();
-    commit(&app, &node, |view| match deadline {
-        Some(deadline) => nodes::drain_within(view, &node, now, deadline.millis()),
-        None => nodes::drain(view, &node, now.date_ms),
-    })
-    .await
+    commit(&app, &node, |view| nodes::drain(view, &node, now, deadline.map(TimeLimit::millis))).await
 }
 
 /// Cordons a node.
@@ -47,7 +43,7 @@ pub(crate) async fn drain(
     params(("node" = String, Path, description = "The node's name")),
     responses((status = 200, description = "The node is cordoned, or is being drained", body = Object),
         (status = 404, description = "No known node has this name", body = ErrorResponse),
-        (status = 409, description = "The process is not a node, or is too old", body = ErrorResponse)))]
+        (status = 409, description = "The process is not a node", body = ErrorResponse)))]
 pub(crate) async fn cordon(
     State(app): State<AppState>,
     Path(node): Path<String>,

@@ -8,15 +8,14 @@ use http::StatusCode;
 use meta_client::TypedKey;
 use records::keys::LoginRuleKey;
 use records::logins::{self, provider_key};
-use records::record::{Capability, ProviderSettings, RuleSettings};
+use records::record::{ProviderSettings, RuleSettings};
 use records::{Rejection, Scope, TxnBuilder, inheritance, rights, users};
 use rest_model::{ErrorResponse, SsoSettings};
 
 use super::MAX_BODY_BYTES;
 use super::sessions::{delete_ended, end_all};
-use crate::admission::settings::check_dispatchers;
 use crate::admission::warnings::with_warnings;
-use crate::api::teams::check_supported;
+use crate::api::teams::check_secured;
 use crate::body::typed_body;
 use crate::error::{ApiError, bad_request};
 use crate::oidc::{Issuer, IssuerAddress};
@@ -40,11 +39,11 @@ async fn check_exists<K: TypedKey + Sync>(app: &AppState, key: &K, missing: Stri
     responses((status = 200, description = "The settings", body = SsoSettings)))]
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     parameters_of(&request, &[])?;
-    let (view, mut settings) = (app.fresh(logins::scope()).await?, SsoSettings::default());
-    settings.provider = view.get(&provider_key())?.map(|stored| stored.value.settings);
-    settings.rules =
+    let view = app.fresh(logins::scope()).await?;
+    let provider = view.get(&provider_key())?.map(|stored| stored.value.settings);
+    let rules =
         view.all::<LoginRuleKey>()?.into_iter().map(|(key, rule)| (key.user, rule.value.settings)).collect();
-    Ok(respond::ok(&settings))
+    Ok(respond::ok(&SsoSettings { provider, rules }))
 }
 
 /// Sets the OpenID Connect provider that people sign in with.
@@ -63,7 +62,7 @@ pub(crate) async fn put_provider(
     let actor = actor_of(&request);
     let settings: ProviderSettings = typed_body(request, MAX_BODY_BYTES).await?;
     logins::check_provider(&app.fresh(logins::scope()).await?, &settings)?;
-    check_supported(&app, actor, "single sign-on").await?;
+    check_secured(&actor, "single sign-on")?;
     check_issuer((&settings).into()).await?;
     client_of(&app, settings.clone()).await?;
     let mut warnings = Vec::from_iter(logins::provider_mistake(&settings));
@@ -126,10 +125,7 @@ pub(crate) async fn put_rule(
     let actor = actor_of(&request);
     let settings: RuleSettings = typed_body(request, MAX_BODY_BYTES).await?;
     logins::check_rule(&app.fresh(logins::scope()).await?, &user, &settings)?;
-    if settings.keys.is_some() {
-        check_dispatchers(&app, Capability::IDENTITIES, "a rule with keys").await?;
-    }
-    check_supported(&app, actor, "single sign-on").await?;
+    check_secured(&actor, "single sign-on")?;
     check_issuer((&settings).into()).await?;
     if parameters.inherit != Some(true) {
         Box::pin(inheritance::check(&ScanReader::new(&app), &user, now_ms())).await?;

@@ -148,7 +148,7 @@ impl SecuredCluster {
         let mut request = NewToken::new(Secret::from_random(rand::random()), name, role, now_ms);
         request.expires_at_ms = expires_at_ms;
         request.is_additional = true;
-        commit(&self.kv, &tokens::scope(), |view| tokens::create(view, &request)).await.unwrap();
+        commit(&self.kv, &tokens::scope_of(name), |view| tokens::create(view, &request)).await.unwrap();
         request.secret.expose().to_owned()
     }
 
@@ -178,10 +178,11 @@ impl SecuredCluster {
     /// Returns the connection of a client that has presented a certificate.
     pub fn peer_with(&self, name: &str, role: Option<Role>) -> Peer {
         let pem = std::fs::read(self.pki.issue(name, role).cert).unwrap();
-        let mut peer = Peer::default();
-        peer.is_tls = true;
-        peer.identity = Some(Arc::new(tls_kit::pki::inspect(&pem).unwrap().remove(0)));
-        peer
+        Peer {
+            is_tls: true,
+            identity: Some(Arc::new(tls_kit::pki::inspect(&pem).unwrap().remove(0))),
+            ..Peer::default()
+        }
     }
 
     pub async fn send(&self, request: http::request::Builder, body: impl Into<Body>) -> TestResponse {

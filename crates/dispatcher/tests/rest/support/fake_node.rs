@@ -17,14 +17,15 @@ use meta_client::{Kv, TypedKey, WatchRequest};
 use meta_types::{KeyRange, LeaseId};
 use parking_lot::Mutex;
 use process_kit::Shutdown;
-use records::jobs::{Ending, MainFailed, claim, claimable, created, ended, main_failed, start_attempt};
+use records::jobs::{Ending, MainFailed, created, ended, main_failed, start_attempt};
 use records::keys::{CopyKey, JobCancelKey, JobKey, JobOwnerKey, ManifestKey, UnitKey};
 use records::nodes::{Register, register};
 use records::packages::{BeginUse, begin_use};
 use records::record::{
     Copy, CopyState, Exit, Job, JobState, Manifest, ManifestFile, Node, NodeRef, Policy, Role, Unit,
-    UnitOrigin, UnitState,
+    UnitOrigin, UnitState, Usage,
 };
+use records::testing::{claim, claimable};
 use records::{JobId, Scope, TxnBuilder, UnitId, commit};
 use serde_json::{Value, json};
 
@@ -106,7 +107,6 @@ impl FakeNode {
             stopping: false,
             extra: Default::default(),
         };
-        node.advertise(records::record::Capability::INDEXES);
         node.advertise(records::record::Capability::SYSTEM_PROPERTIES);
         let request = Register { name: name.into(), node, lease };
         let me = commit(&kv, &Scope::registration(), |view| register(view, &request)).await.unwrap().result;
@@ -294,10 +294,12 @@ impl FakeNode {
         let scope = Scope::default().and_job(id);
         if state == JobState::Failed {
             let failure = MainFailed { ending, ran_ms: 0, dice: 0 };
-            let _ = commit(&self.0.kv, &scope, |view| main_failed(view, id, epoch, &failure)).await;
+            let _ =
+                commit(&self.0.kv, &scope, |view| main_failed(view, id, epoch, &failure, Usage::default()))
+                    .await;
             return;
         }
-        let _ = commit(&self.0.kv, &scope, |view| ended(view, id, epoch, &ending)).await;
+        let _ = commit(&self.0.kv, &scope, |view| ended(view, id, epoch, &ending, Usage::default())).await;
     }
 }
 
@@ -383,14 +385,11 @@ const CHUNK_BYTES: usize = 10;
 /// The byte range of standard error that the node pretends to have dropped.
 const DROPPED: std::ops::Range<usize> = 25..35;
 
-/// Serves one line of a job's output in chunks. Like a node of an earlier release, it rejects `since`.
+/// Serves one line of a job's output in chunks.
 async fn output(
     Path((job, attempt, stream)): Path<(String, u32, String)>,
     Query(query): Query<BTreeMap<String, i64>>,
-) -> Result<([(&'static str, String); 2], String), StatusCode> {
-    if query.contains_key("since") {
-        return Err(StatusCode::BAD_REQUEST);
-    }
+) -> ([(&'static str, String); 2], String) {
     let line = format!("{stream} of attempt {attempt} of {job}\n");
     let parameter = |name: &str| query.get(name).copied();
     let mut from = match parameter("offset").unwrap_or(0) {
@@ -406,5 +405,5 @@ async fn output(
         end = end.min(DROPPED.start);
     }
     let headers = [(LOG_OFFSET, from.to_string()), (LOG_SIZE, line.len().to_string())];
-    Ok((headers, line[from..end].to_owned()))
+    (headers, line[from..end].to_owned())
 }

@@ -24,6 +24,7 @@ use reqwest::{
 
 pub use self::{
     download::{PackageFile, Sink},
+    outcome::key_of,
     reply::{Reply, parse, success},
     upload::JarUpload,
 };
@@ -40,7 +41,7 @@ use crate::{
     tls::Credentials,
 };
 
-/// The route that serves records. Dispatchers of earlier releases do not have it.
+/// The route that serves records.
 const RECORDS: &str = "/records";
 
 /// The dispatchers of one cluster.

@@ -94,7 +94,7 @@ impl Doctor {
         warnings.extend(or_unchecked("Flink clusters", check_flink_clusters(store).await));
         warnings.extend(or_unchecked("witnesses", check_witnesses(globals, &view).await));
         warnings.extend(or_unchecked("teams", access::check_teams(store, &view).await));
-        warnings.extend(or_unchecked("rights", access::check_rights(store, &view).await));
+        warnings.extend(or_unchecked("rights", access::check_rights(store).await));
         let has_secrets = has_secrets(store).await.unwrap_or_else(|failure| {
             warnings.extend(or_unchecked("secrets", Err(failure)));
             false
@@ -163,8 +163,8 @@ async fn check_clocks(globals: &Globals) -> Result<Vec<String>, Failure> {
 
 /// Returns a warning for each host that is overloaded, reports a fault, or has another value of a cluster-wide setting.
 fn check_hosts(census: Option<&Census>, view: &View) -> Result<Vec<String>, Failure> {
-    let mut observed = Observed::default();
-    observed.replicas = census.map(|census| census.replicas(true)).unwrap_or_default();
+    let replicas = census.map(|census| census.replicas(true)).unwrap_or_default();
+    let observed = Observed { replicas, ..Observed::default() };
     let reasons = [overloaded(&observed, Some(view))?, odd_hosts(&observed, view)?].concat();
     Ok(reasons.iter().map(|reason| show::one_line(&reason.text)).collect())
 }

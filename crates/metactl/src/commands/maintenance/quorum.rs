@@ -149,6 +149,7 @@ impl Census {
                 .with_settings(self.settings.get(&member.id).cloned().unwrap_or_default(), quota)
                 .with_rejected_work(self.rejected_work.get(&member.id).cloned())
                 .with_problem(problem)
+                .with_version(status.as_ref().map_or("", |status| &status.program_version))
                 .with_damage(status.as_ref().ok().and_then(|status| member_damage(&status.errors)))
         };
         self.members.iter().map(replica).collect()
@@ -178,11 +179,7 @@ async fn request_status(globals: &Globals, endpoint: &str) -> Result<Response<pb
 }
 
 fn security_of(response: &Response<pb::StatusResponse>) -> Option<SecurityStatus> {
-    match response.metadata().get(SECURITY_HEADER) {
-        Some(header) => serde_json::from_slice(header.as_bytes()).ok(),
-        // A replica of an earlier release has no TLS.
-        None => (!response.get_ref().program_version.is_empty()).then(SecurityStatus::default),
-    }
+    serde_json::from_slice(response.metadata().get(SECURITY_HEADER)?.as_bytes()).ok()
 }
 
 fn settings_of(response: &Response<pb::StatusResponse>) -> Option<Settings> {

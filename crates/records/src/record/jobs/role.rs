@@ -51,7 +51,6 @@ impl JobRole {
 
 impl Job {
     /// Returns what the job runs.
-    #[doc(hidden)]
     pub fn role(&self) -> JobRole {
         // The scheduler and the lists ask for every job's role, so this looks at single fields instead of parsing all.
         if let Some(application) = self.extra.get("application") {
@@ -81,10 +80,5 @@ impl Job {
     /// True if the job runs the JobManager of an application.
     pub fn is_application(&self) -> bool {
         matches!(self.role(), JobRole::JobManager | JobRole::HeldJob | JobRole::Check)
-    }
-
-    /// True if the job runs a TaskManager of an application, or its standby JobManager. Neither has a run.
-    pub fn is_task_manager(&self) -> bool {
-        self.role().is_auxiliary()
     }
 }

@@ -22,7 +22,6 @@ use crate::refusal::Rejection;
 // Every user of the REST API can read these fields.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "camelCase", default)]
-#[non_exhaustive]
 pub struct RunOptions {
     /// The run's labels: at most 16, with keys and values of 1 to 63 bytes.
     pub labels: BTreeMap<String, String>,
@@ -107,7 +106,6 @@ impl RunOptions {
     }
 
     /// Returns all packages that a run names, in the order of [`crate::record::JobSpec::class_path`].
-    #[doc(hidden)]
     pub fn packages_with(&self, stated: &StatedRequest) -> Vec<String> {
         stated.packages.iter().flatten().chain(&self.files).cloned().collect()
     }
@@ -115,11 +113,6 @@ impl RunOptions {
     /// Returns the priority, with the default applied.
     pub fn effective_priority(&self) -> u32 {
         self.priority.unwrap_or(DEFAULT_PRIORITY)
-    }
-
-    /// True if an option needs a node with the capability `resources`.
-    pub fn needs_resources(&self) -> bool {
-        self.memory.is_some() || self.cpus.is_some() || self.time_limit.is_some() || !self.require.is_empty()
     }
 
     /// Returns every option by its JSON name. A token stores all, so that an absent one is known to be unrecorded.

@@ -39,7 +39,6 @@ pub(crate) fn check_template_name(kind: &str, name: &str) -> Result<(), Rejectio
 
 /// The inputs of a deployment's or a schedule's step besides the view.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Tick {
     /// The dispatcher, which owns the run that the step admits.
     pub dispatcher: NodeRef,
@@ -48,7 +47,6 @@ pub struct Tick {
     /// The date, for records and due times.
     pub now_ms: u64,
     /// Steady time, which measures delays and timeouts. Defaults to `None`, with which the date does.
-    #[doc(hidden)]
     pub steady_ms: Option<u64>,
 }
 
@@ -149,10 +147,13 @@ impl RunTemplate {
     /// Returns the request that admits the run, while `holder` pins its packages.
     pub(crate) fn admission(&self, trigger: TriggerId, job: JobId, holder: JobId, tick: &Tick) -> Admission {
         let (stated, spec) = (self.stated.clone(), self.spec.clone());
-        let mut request = Admission::new(trigger, stated, job, spec, tick.dispatcher.clone(), tick.lease);
-        (request.options, request.requires) = (self.options.clone(), self.requires.clone());
-        (request.pin_holder, request.now_ms) = (Some(holder), tick.now_ms);
-        request.jar_name = Some(self.jar_name.clone());
-        request
+        Admission {
+            options: self.options.clone(),
+            requires: self.requires.clone(),
+            pin_holder: Some(holder),
+            now_ms: tick.now_ms,
+            jar_name: Some(self.jar_name.clone()),
+            ..Admission::new(trigger, stated, job, spec, tick.dispatcher.clone(), tick.lease)
+        }
     }
 }

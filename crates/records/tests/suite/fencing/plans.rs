@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use meta_client::Record;
 use meta_client::record::{from_bytes, to_bytes};
-use records::fencing::{Permit, WitnessChoice, declare_dead, evict, note_stranded, set_fence, witnesses};
+use records::fencing::{Permit, WitnessChoice, declare_dead, evict, note_stranded, set_fence};
 use records::keys::{JobKey, JobOwnerKey, NodeKey, RunOwnerKey};
 use records::nodes::{self, Register};
-use records::record::{Capability, Fence, JobOwner, JobState, NodeDrain, Role, Witness};
+use records::record::{Fence, JobOwner, JobState, NodeDrain, Role, Witness};
 use records::time::Now;
 use records::{Class, jobs, packages};
 
@@ -21,7 +21,7 @@ const MARGIN_MS: u64 = 3_000;
 
 fn fence(of: &Proc) -> Fence {
     let mut fence = Fence::leased(of.lease, TTL_MS, MARGIN_MS);
-    fence.witnesses = vec![Witness::new("d/1".into(), "http://d".into())];
+    fence.witnesses = vec![Witness { id: "d/1".into(), url: "http://d".into() }];
     fence.outage_ms = 60_000;
     fence
 }
@@ -37,9 +37,8 @@ fn running() -> (OneJobCluster, Proc, i64) {
 
 /// Registers a node. Its work directory is the part of `boot` before the hyphen.
 fn register(cluster: &OneJobCluster, name: &str, boot: &str) -> Proc {
-    let (lease, mut node) =
+    let (lease, node) =
         (cluster.world.kv.grant(Duration::from_secs(15)).id, node(&[Role::Jobmaster], DEFAULT_SLOTS, boot));
-    node.advertise(Capability::CORDON);
     let request = Register { name: name.into(), node, lease };
     Proc { me: cluster.world.must(|view| nodes::register(view, &request)), lease }
 }
@@ -86,7 +85,7 @@ fn a_stranded_job_counts_as_waiting_until_its_node_is_declared_dead() {
 fn witnesses_need_not_promise_in_the_same_round() {
     let lease = 1;
     let mut fence = Fence::leased(lease, TTL_MS, MARGIN_MS);
-    fence.witnesses = ["a", "b"].map(|id| Witness::new(id.into(), id.into())).into();
+    fence.witnesses = ["a", "b"].map(|id| Witness { id: id.into(), url: id.into() }).into();
     fence.outage_ms = 60_000;
     let mut permit = Permit::new(fence, 0);
     // The deadline is 12 s (the TTL less the margin) after the older of the two witnesses' latest promises.
@@ -174,13 +173,7 @@ fn ending_a_registration_releases_its_runs_and_keeps_its_lease() {
 }
 
 #[test]
-fn a_dispatcher_of_an_earlier_release_puts_the_owner_key_back_on_the_lease() {
-    // A dispatcher of an earlier release has no witness id. While one is registered, a fence gets no witnesses at all.
-    let (older, mut newer) = (node(&[Role::Dispatcher], 0, "older"), node(&[Role::Dispatcher], 0, "newer"));
-    newer.set_witness_id(Some("d/1"));
-    newer.set_rest_url("d");
-    assert_eq!(witnesses([&newer].into_iter()).map(|all| all.len()), Some(1));
-    assert_eq!(witnesses([&newer, &older].into_iter()), Some(Vec::new()));
+fn a_fence_without_witnesses_puts_the_owner_key_back_on_the_lease() {
     // A fence without witnesses attaches the owner key to the node's lease, so the key expires with that lease.
     let (cluster, first, epoch) = running();
     cluster.world.must(|view| {
@@ -193,11 +186,6 @@ fn a_dispatcher_of_an_earlier_release_puts_the_owner_key_back_on_the_lease() {
 #[test]
 fn a_cordon_moves_no_job_and_a_drain_deadline_lets_batch_jobs_stay_until_then() {
     let cluster = cluster_with_job();
-    assert_eq!(
-        cluster.world.rejection_of(|view| nodes::cordon(view, "a", 1)).class,
-        Class::WrongState,
-        "node a lacks the cordon capability"
-    );
     register(&cluster, "c", "c-1");
     let batch = cluster.world.view().get(&JobKey::new(&job(1))).unwrap().unwrap().value;
     let mut on_flink = batch.clone();
@@ -212,15 +200,15 @@ fn a_cordon_moves_no_job_and_a_drain_deadline_lets_batch_jobs_stay_until_then() 
     assert_eq!(leave(), [None, None]);
     assert_eq!(nodes::is_draining(&cluster.world.view(), "c"), Ok(true));
     let deadline_ms = 900;
-    cluster.world.must(|view| nodes::drain_until(view, "c", 1, deadline_ms));
+    cluster.world.must(|view| nodes::drain(view, "c", 1, Some(deadline_ms - 1)));
     cluster.world.must(|view| nodes::cordon(view, "c", 2));
     assert_eq!(leave(), [Some(deadline_ms), Some(0)], "a later cordon does not end the drain");
-    cluster.world.must(|view| nodes::drain(view, "c", 3));
+    cluster.world.must(|view| nodes::drain(view, "c", 3, None));
     assert_eq!(leave(), [Some(0), Some(0)]);
 
     // The deadline follows steady time, not the wall clock.
     let (start, duration_ms) = (Now { date_ms: 5_000, steady_ms: Some(100) }, 900);
-    cluster.world.must(|view| nodes::drain_within(view, "c", start, duration_ms));
+    cluster.world.must(|view| nodes::drain(view, "c", start, Some(duration_ms)));
     let must_leave = |now| nodes::must_leave(&cluster.world.view(), "c", &batch, now);
     assert!(!must_leave(Now { date_ms: u64::MAX, steady_ms: Some(999) }));
     assert!(must_leave(Now { date_ms: 0, steady_ms: Some(1_000) }));
@@ -239,7 +227,7 @@ fn stored_fences_cordons_and_deadlines_keep_their_form() {
     assert_eq!(fence.lease, 7_587_890_123_456_789_012);
     assert_eq!(fence.valid_ms(), 12_000);
     assert_eq!(fence.outage_ms, 1_800_000);
-    assert_eq!(fence.witnesses, [Witness::new("d1/w".into(), "https://d1:8081".into())]);
+    assert_eq!(fence.witnesses, [Witness { id: "d1/w".into(), url: "https://d1:8081".into() }]);
     let stranded = read::<JobOwner>(include_str!("../../../testdata/job-owner-stranded.json"));
     assert_eq!(stranded.fence().unwrap().moves_at_ms, Some(1_767_227_400_000));
     assert!(read::<NodeDrain>(include_str!("../../../testdata/node-cordon.json")).is_cordon());

@@ -7,12 +7,12 @@ use records::keys::{JobKey, JobOwnerKey};
 use records::ownership::Actor;
 use records::quotas::{self, Fences};
 use records::record::{
-    Capability, Caps, Encrypted, Exit, Job, JobState, Offer, PackageRef, Resources, RestartStrategy, Role,
-    RunOptions,
+    Caps, Encrypted, Exit, Job, JobState, Offer, PackageRef, Resources, RestartStrategy, Role, RunOptions,
+    Usage,
 };
 use records::secrets::Cipher;
 use records::time::Now;
-use records::{JobId, TxnBuilder, View, nodes};
+use records::{JobId, TxnBuilder, View, nodes, testing};
 use serde_json::Value;
 
 use crate::world::{FullChecks, JITTER_SEED, PACKAGE_BYTES, Proc, World, admit_request, job, node};
@@ -112,16 +112,15 @@ impl Cluster {
         let slots = u32::try_from(capacity.slots).unwrap();
         let server = self.world.server_with_slots(name, slots);
         let mut record = node(&[Role::Jobmaster], slots, &format!("{name}-{}", server.lease));
-        let mut offer = Offer::default();
-        offer.memory_bytes = capacity.memory_bytes;
-        offer.cpu_millis = capacity.cpu_millis;
+        let offer = Offer {
+            memory_bytes: capacity.memory_bytes,
+            cpu_millis: capacity.cpu_millis,
+            ..Default::default()
+        };
         record.set_offer(&offer);
         record.started_at_ms = self.now_ms;
         record.set_labels(&[("zone".to_owned(), zone.to_owned())].into());
         record.set_sealing_key(Some(name));
-        record.advertise(Capability::RESOURCES);
-        record.advertise(Capability::SECRETS);
-        record.advertise(Capability::STANDBY);
         if let Some(version) = flink_version {
             let mut capabilities = records::record::Capabilities::default();
             capabilities.insert_flink(version);
@@ -192,13 +191,13 @@ impl Cluster {
                 continue;
             };
             let current = self.world.view();
-            let mut taken = jobs::taken(&current, &server.me).unwrap();
+            let mut taken = testing::taken(&current, &server.me).unwrap();
             // A JobManager takes over the process of its standby, so the standby's capacity counts as free for it.
             let standby_node = found.standby_job(&id).and_then(|standby| self.owner(&standby));
             if standby_node.as_ref() == Some(&server.me.node) {
                 taken = taken.minus(found.demand());
             }
-            let Ok(claim) = jobs::claim_within(&current, &id, &server.me, server.lease, taken) else {
+            let Ok(claim) = jobs::claim(&current, &id, &server.me, server.lease, taken) else {
                 continue;
             };
             let epoch = self.world.on(server).commit(claim).unwrap();
@@ -243,7 +242,7 @@ impl Cluster {
         let exit = Exit { class: None, text: String::new(), code: Some(0), signal: None };
         let end =
             Ending { state: JobState::Finished, exit, created: true, retention: 0, now_ms: self.now_ms };
-        self.world.must(|view| jobs::ended(view, id, epoch, &end));
+        self.world.must(|view| jobs::ended(view, id, epoch, &end, Usage::default()));
     }
 
     /// Reports that the main() of a job that has an owner has failed after running for `ran_ms`.
@@ -253,7 +252,7 @@ impl Cluster {
         let ending =
             Ending { state: JobState::Failed, exit, created: true, retention: 0, now_ms: self.now_ms };
         let failure = MainFailed { ending, ran_ms, dice: JITTER_SEED };
-        self.world.must(|view| jobs::main_failed(view, id, epoch, &failure));
+        self.world.must(|view| jobs::main_failed(view, id, epoch, &failure, Usage::default()));
     }
 
     pub fn record(&self, id: &JobId) -> Job {

@@ -17,11 +17,11 @@ use records::record::{
     Encrypted, Job, JobOwner, JobState, Node, Placed, Quota, Resources, SealedSecrets, Secret, SecretGrant,
 };
 use records::secrets::{self, PutSecret};
-use records::{Class, TxnBuilder};
+use records::{Class, TxnBuilder, testing};
 use serde_json::{Value, json};
 
 use self::cluster::{Capacity, Cluster, FakeCipher, GIB, KNOWN_KEY, Slots};
-use crate::world::{FullChecks, NOW_MS};
+use crate::world::{FullChecks, NOW_MS, without_hold};
 
 /// Returns a cluster with one dispatcher and the node `a` in zone `x`, which has 4 GiB and 4 CPUs.
 fn with_slots(slots: u64) -> Cluster {
@@ -76,12 +76,12 @@ fn a_drained_job_prefers_a_recently_rebooted_node() {
         let id = cluster.submit("u", Slots(1), json!({}));
         cluster.start_in_zone("waiting", Capacity { slots: 8, gib: 1, cpus: 1 }, "y");
         // Close the larger node for one tick, so that the job starts on node `a`.
-        cluster.world.must(|view| records::nodes::drain(view, "waiting", NOW_MS));
+        cluster.world.must(|view| records::nodes::drain(view, "waiting", NOW_MS, None));
         cluster.tick();
         cluster.world.must(|view| records::nodes::cancel_drain(view, "waiting"));
         cluster.start_in_zone("rebooted", Capacity { slots: 1, gib: 1, cpus: 1 }, "x");
         cluster.now_ms += hours_ago * 3_600_000;
-        cluster.world.must(|view| records::nodes::drain(view, "a", NOW_MS));
+        cluster.world.must(|view| records::nodes::drain(view, "a", NOW_MS, None));
         let epoch = cluster.record(&id).attempts[0].epoch;
         cluster
             .world
@@ -125,7 +125,8 @@ fn the_claim_rejects_a_placement_that_would_overcommit() {
     let placed = Some(Placed { node: "a".into(), incarnation: server.me.incarnation, at_ms: 0 });
     let misplaced = Job { placed, ..stored.value.clone() };
     cluster.world.kv.apply_txn(TxnBuilder::new().put(&key, &misplaced).returning(()).txn()).unwrap();
-    let rejection = cluster.world.rejection_of(|view| jobs::claim(view, &second, &server.me, server.lease));
+    let rejection =
+        cluster.world.rejection_of(|view| testing::claim(view, &second, &server.me, server.lease));
     assert!(rejection.class == Class::NotYet && rejection.text.contains("3GiB"), "{rejection}");
 }
 
@@ -220,23 +221,18 @@ fn a_time_limit_from_an_older_release_keeps_its_deadline_unless_it_is_implausibl
 }
 
 #[test]
-fn a_node_of_an_earlier_release_gets_no_job_with_a_requirement() {
-    let mut cluster = Cluster::with_dispatchers(1);
-    // This node does not advertise the capability `RESOURCES`.
-    cluster.world.server("old");
-    for options in [json!({ "timeLimit": "1h" }), json!({ "cpus": 1 }), json!({ "require": { "a": "b" } })] {
-        let id = cluster.submit("u", Slots(1), options);
-        cluster.assert_waits(&id, "capabilities resources: upgrade a node");
-    }
-}
-
-#[test]
 fn each_placement_checks_access_to_a_secret_and_seals_its_current_value() {
     let mut cluster = with_slots(1);
     let put = |cluster: &Cluster, key: &str, value: &str, allowed: &[&str]| {
-        let value = Encrypted::new(key.into(), value.into());
-        let mut request = PutSecret::new("db".into(), value, Actor::restricted("owner"), NOW_MS);
-        request.allowed = Some(allowed.iter().map(|user| (*user).to_owned()).collect());
+        let value = Encrypted { key_id: key.into(), ciphertext: value.into() };
+        let allowed = Some(allowed.iter().map(|user| (*user).to_owned()).collect());
+        let request = PutSecret {
+            name: "db".into(),
+            value,
+            allowed,
+            actor: Actor::restricted("owner"),
+            now_ms: NOW_MS,
+        };
         cluster.world.must(|view| secrets::put(view, &request));
     };
     let id = cluster.submit("u", Slots(1), json!({ "secretEnv": { "DB": "db" } }));
@@ -272,12 +268,13 @@ fn each_placement_checks_access_to_a_secret_and_seals_its_current_value() {
 fn an_old_secret_value_is_kept_until_the_jobs_that_may_have_it_have_ended() {
     let mut cluster = with_slots(1);
     let put = |cluster: &Cluster, value: &str| {
-        let request = PutSecret::new(
-            "db".into(),
-            Encrypted::new(KNOWN_KEY.into(), value.into()),
-            Actor::restricted("u"),
-            NOW_MS,
-        );
+        let request = PutSecret {
+            name: "db".into(),
+            value: Encrypted { key_id: KNOWN_KEY.into(), ciphertext: value.into() },
+            actor: Actor::restricted("u"),
+            now_ms: NOW_MS,
+            allowed: None,
+        };
         cluster.world.must(|view| secrets::put(view, &request));
     };
     // Deletes the old values that no job can have, and returns the number of values that remain.
@@ -337,7 +334,8 @@ fn a_further_job_of_one_main_inherits_the_secrets_of_the_first() {
 /// Parses a stored record, and checks that it serializes to the same JSON.
 fn read<T: meta_client::Record>(stored: &Value) -> T {
     let record = from_bytes(stored.to_string().as_bytes()).unwrap();
-    assert_eq!(serde_json::from_slice::<Value>(&to_bytes(&record)).unwrap(), *stored);
+    let expected: Value = serde_json::from_str(&without_hold(&stored.to_string())).unwrap();
+    assert_eq!(serde_json::from_slice::<Value>(&to_bytes(&record)).unwrap(), expected);
     record
 }
 

@@ -5,7 +5,7 @@ use meta_client::record::to_bytes;
 use records::health::{Observed, ReasonKind, odd_hosts};
 use records::keys::NodeKey;
 use records::record::{Fault, RestartStrategy};
-use records::{Class, JobId, jobs, nodes};
+use records::{Class, JobId, nodes, testing};
 use serde_json::{Value, json};
 
 use super::applications::{reconcile, submit_application, task_managers, with_flink_nodes};
@@ -82,7 +82,6 @@ fn a_task_manager_leaves_its_node_only_if_it_has_never_registered() {
 fn a_fault_excludes_a_node_only_for_the_jobs_that_it_affects() {
     let mut cluster = with_flink_nodes(&["2.3"]);
     set_java(&cluster, "n0", Some("/bin/java"));
-    // The `old_plugin` fault is never cleared, because it excludes no job.
     set_fault(&cluster, "n0", &Fault::old_plugin("2.3"), Some("has an old plugin"));
     set_fault(&cluster, "n0", &Fault::flink("2.3"), Some("cannot start Flink 2.3"));
     let application = submit_application(&mut cluster, Slots(1));
@@ -92,12 +91,15 @@ fn a_fault_excludes_a_node_only_for_the_jobs_that_it_affects() {
     cluster.finish(&process_job);
 
     set_fault(&cluster, "n0", &Fault::flink("2.3"), None);
+    assert_eq!(cluster.tick(), []);
+    cluster.assert_waits(&application, "no working node can take the job: node n0 has an old plugin");
+    set_fault(&cluster, "n0", &Fault::old_plugin("2.3"), None);
     set_fault(&cluster, "n0", &Fault::JAVA, Some("cannot start Java"));
     assert!(cluster.tick().contains(&application));
     let process_job = cluster.submit("u", Slots(1), json!({}));
     cluster.assert_waits(&process_job, "node n0 cannot start Java");
     // `closed` means that the node takes no new process jobs.
-    assert!(jobs::free_slots(&cluster.world.view(), None).unwrap()[&cluster.nodes["n0"].me].closed);
+    assert!(cluster.world.slots_of(&cluster.nodes["n0"]).closed);
     set_fault(&cluster, "n0", &Fault::JAVA, None);
     assert_eq!(cluster.tick(), [process_job]);
 }
@@ -122,7 +124,7 @@ fn an_application_with_its_own_java_uses_a_faulty_node_only_as_a_last_resort() {
     }
 }
 
-/// A dispatcher of release 0.5.0 places jobs without regard to faults, so the node must reject them itself.
+/// A fault can be newer than a placement, so the node must reject the job itself.
 #[test]
 fn a_broken_node_claims_no_job_that_is_placed_on_it() {
     let mut cluster = with_slots(&[1]);
@@ -134,9 +136,19 @@ fn a_broken_node_claims_no_job_that_is_placed_on_it() {
     }
     set_fault(&cluster, "0", &Fault::JAVA, Some("cannot start Java"));
     let server = &cluster.nodes["0"];
-    let rejection = cluster.world.rejection_of(|view| jobs::claim(view, &id, &server.me, server.lease));
+    let rejection = cluster.world.rejection_of(|view| testing::claim(view, &id, &server.me, server.lease));
     assert_eq!(rejection.class, Class::NotYet);
     assert_eq!(&*rejection.text, "node 0 cannot start Java");
+}
+
+#[test]
+fn a_node_that_is_too_old_gets_no_job() {
+    let mut cluster = with_slots(&[9, 1]);
+    let mut record = cluster.world.view().get(&NodeKey::new(&"0".to_owned())).unwrap().unwrap().value;
+    record.version = "0.5.0".to_owned();
+    cluster.world.must(|view| nodes::update(view, &cluster.nodes["0"].me, &record));
+    let id = cluster.submit("u", Slots(1), json!({}));
+    assert_eq!(next_node(&mut cluster, &id), "1");
 }
 
 #[test]
@@ -193,7 +205,7 @@ fn a_node_without_a_sandbox_gets_no_job_and_claims_none() {
     }
     set_fault(&cluster, "0", &Fault::SANDBOX, Some("has no sandbox"));
     let server = &cluster.nodes["0"];
-    let rejection = cluster.world.rejection_of(|view| jobs::claim(view, &id, &server.me, server.lease));
+    let rejection = cluster.world.rejection_of(|view| testing::claim(view, &id, &server.me, server.lease));
     assert_eq!(&*rejection.text, "node 0 has no sandbox");
     assert!((0..5).all(|_| cluster.tick().is_empty()));
     let reason = "no working node can take the job: node 0 has no sandbox";

@@ -5,7 +5,7 @@ use std::{fmt, io};
 
 use records::TriggerId;
 use records::deployments::Changed;
-use records::record::{Capability, DeploymentPolicy, SchedulePolicy};
+use records::record::{DeploymentPolicy, SchedulePolicy};
 use records::schedules::ScheduleChanged;
 use rest_model::{DeploymentRequest, RunRequest, ScheduleRequest};
 use serde::Serialize;
@@ -61,8 +61,7 @@ impl Item {
         request_id: &RequestId,
     ) -> Result<Self, Failure> {
         Self::new(globals, file, |policy, run| {
-            let mut request = DeploymentRequest::default();
-            (request.policy, request.run) = (policy, run);
+            let request = DeploymentRequest { policy, run };
             Request::Deployment(Box::new(request), query, request_id.clone())
         })
         .await
@@ -70,8 +69,7 @@ impl Item {
 
     pub async fn schedule(globals: &Globals, file: JobFile<SchedulePolicy>) -> Result<Self, Failure> {
         Self::new(globals, file, |policy, run| {
-            let mut request = ScheduleRequest::default();
-            (request.policy, request.run) = (policy, run);
+            let request = ScheduleRequest { policy, run };
             Request::Schedule(Box::new(request))
         })
         .await
@@ -130,10 +128,7 @@ impl Item {
 
     /// Deploys the local files, and stores the request.
     pub async fn apply(&self) -> Result<Response, Failure> {
-        Box::pin(
-            self.packages.deploy(self.globals.client(), Capability::TEAMS, async |_| self.preview().await),
-        )
-        .await?;
+        Box::pin(self.packages.deploy(self.globals.client(), async |_| self.preview().await)).await?;
         self.store().await
     }
 

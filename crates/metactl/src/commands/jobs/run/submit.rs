@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use records::{TriggerId, UnitId, record::Capability};
+use records::{TriggerId, UnitId};
 use rest_model::RunRequest;
 
 use super::{
@@ -89,7 +89,7 @@ impl Submit {
             RunPackages::read(globals.client(), &mut request, &class_path, &self.files, None).await?;
         let preview =
             async |to_upload| globals.client().preview_run(&request, file.as_deref(), to_upload).await;
-        packages.deploy(globals.client(), Capability::IDENTITIES, preview).await?;
+        packages.deploy(globals.client(), preview).await?;
         let submit = async || globals.client().submit(&request, file.as_deref()).await;
         let sent = packages.send_with_files(globals.client(), submit).await;
         let (response, is_replay) = sent.map_err(|failure| {
@@ -119,17 +119,18 @@ impl Submit {
 
     /// Returns the request without its class path, which has to be deployed first.
     fn request(&self, trigger: &TriggerId, is_uploaded: bool) -> Result<RunRequest, Failure> {
-        let mut request = RunRequest::default();
-        request.trigger_id = Some(trigger.to_string());
-        request.jar_id = self.program.jar().filter(|_| is_uploaded).map(str::to_owned);
-        request.program_args_list = Some(self.program.arguments().to_vec()).filter(|args| !args.is_empty());
-        request.entry_class = self.class.clone();
-        request.parallelism = self.parallelism;
-        request.savepoint_path = self.savepoint.clone();
-        request.allow_non_restored_state = self.allow_non_restored_state.then_some(true);
-        request.flink_configuration = Some(self.settings.configuration()?).filter(|keys| !keys.is_empty());
-        request.options = self.options.parse()?;
-        Ok(request)
+        Ok(RunRequest {
+            trigger_id: Some(trigger.to_string()),
+            jar_id: self.program.jar().filter(|_| is_uploaded).map(str::to_owned),
+            program_args_list: Some(self.program.arguments().to_vec()).filter(|args| !args.is_empty()),
+            entry_class: self.class.clone(),
+            parallelism: self.parallelism,
+            savepoint_path: self.savepoint.clone(),
+            allow_non_restored_state: self.allow_non_restored_state.then_some(true),
+            flink_configuration: Some(self.settings.configuration()?).filter(|keys| !keys.is_empty()),
+            options: self.options.parse()?,
+            ..RunRequest::default()
+        })
     }
 }
 
