@@ -201,9 +201,17 @@ pub fn revoke(view: &View, name: &str, id: Option<&str>) -> Result<Plan<Vec<Stri
     sessions.retain(|(key, session)| {
         session.name == name && id.is_none_or(|id| id == key.id || session.token_id().as_deref() == Some(id))
     });
-    let txn = sessions.iter().fold(txn, |txn, (key, session)| txn.if_unchanged(key, session).delete(key));
-    // A login with a token is no further credential of the user.
-    sessions.retain(|(_, session)| session.token_id().is_none());
+    let (logins, sessions): (Vec<_>, Vec<_>) =
+        sessions.into_iter().partition(|(_, session)| session.token_id().is_some());
+    let mut txn = sessions.iter().fold(txn, |txn, (key, session)| txn.if_unchanged(key, session).delete(key));
+    // A login with a token ends with that token, so deleting it only frees space. The token's holder controls how many there
+    // are and when they end, so they must neither overfill the transaction nor be among its preconditions.
+    for (key, _) in &logins {
+        let delete = TxnBuilder::new().delete(key);
+        if txn.has_room_for(&delete) {
+            txn = txn.and(delete);
+        }
+    }
     let ids = tokens.into_iter().map(|(key, _)| key.id).chain(sessions.into_iter().map(|(key, _)| key.id));
     Ok(txn.returning(ids.collect()))
 }

@@ -32,13 +32,15 @@ const MAX_UNSTORED: usize = 1000;
 pub(super) struct TokenLogins {
     /// The sessions share leases, so that repeated logins cannot fill the store with them.
     retention: Retention,
+    /// Held while a session is stored. Concurrent logins do not conflict, so they would exceed their user's limit.
+    storing: tokio::sync::Mutex<()>,
     /// Oldest first.
     unstored: Mutex<VecDeque<(SessionKey, Token)>>,
 }
 
 impl TokenLogins {
     pub(crate) fn new() -> Self {
-        Self { retention: Retention::new(MAX_AGE), unstored: Mutex::default() }
+        Self { retention: Retention::new(MAX_AGE), storing: Default::default(), unstored: Mutex::default() }
     }
 
     /// Creates a session for the caller whom `token` has authenticated, and returns the value of its cookie.
@@ -68,6 +70,7 @@ impl TokenLogins {
     }
 
     async fn store(&self, app: &AppState, secret: &Secret, session: &Token) -> Result<(), ApiError> {
+        let _storing = self.storing.lock().await;
         let lease = self.retention.lease(&*app.kv).await?;
         let planner = |view: &View| logins::store_session(view, secret, session, lease);
         let stored = app.commit_plan(&logins::sessions_scope(), planner).await;

@@ -179,3 +179,26 @@ fn a_login_over_the_limit_ends_the_oldest_session_of_its_user() {
     assert_eq!(world.must(|view| tokens::revoke(view, "alice", None)).len(), 64);
     assert_eq!(times(&world), [0]);
 }
+
+#[test]
+fn logins_with_a_token_cannot_prevent_its_revocation() {
+    use records::logins;
+
+    let (world, token) = (World::default().as_admin(), request(0, "alice"));
+    world.must(|view| tokens::create(view, &token));
+    let plan_login = |seed: u8| {
+        let (secret, user) = (Secret::from_random([seed; 32]), ("alice", UserRole::Submitter));
+        let session = logins::session_of_token(&secret, &token.secret.key(), user, 0..99);
+        logins::store_session(&world.view(), &secret, &session, NO_LEASE).unwrap()
+    };
+    // Concurrent logins create more sessions than one transaction can delete.
+    let concurrent: Vec<_> = (1..=200).map(plan_login).collect();
+    for login in concurrent {
+        world.commit(login).unwrap();
+    }
+    let revocation = tokens::revoke(&world.view(), "alice", None).unwrap();
+    assert!(revocation.txn().success.len() <= meta_types::limits::MAX_TXN_OPS);
+    // A further login ends the oldest sessions before the revocation commits.
+    world.commit(plan_login(201)).unwrap();
+    assert_eq!(world.commit(revocation), Some(vec![token.secret.key().id]));
+}
