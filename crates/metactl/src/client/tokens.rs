@@ -74,7 +74,7 @@ impl Client<'_> {
         tokens::check_user_name(name)?;
         let planner = |view: &View| tokens::revoke(view, name, id);
         // Decided before the write: after a lost response, the planner finds the tokens already deleted.
-        let before = self.load(tokens::scope()).await?;
+        let before = self.load(tokens::scope_of(name)).await?;
         let ids = planner(&before)?.into_result(before.revision());
         if ids.is_empty() {
             let which = if id.is_some() { " with this id" } else { "" };
