@@ -6,7 +6,7 @@ use flink_rest::jar::Script;
 use flink_rest::{RestError, Route};
 use records::keys::JarKey;
 use records::ownership::Actor;
-use records::record::{PackageRef, RunOptions, RunTemplate, StatedRequest};
+use records::record::{Capabilities, PackageRef, RunOptions, RunTemplate, StatedRequest};
 use records::runs::PinnedRuns;
 use records::{Rejection, Scope, UnitId, quotas};
 use serde::de::DeserializeOwned;
@@ -118,8 +118,9 @@ pub(crate) async fn run_template(
             )
         }
         (None, None, Some(run)) => {
-            let (package, file_name, requires) =
-                (run.spec.program.clone(), run.jar_name.clone(), run.requires.clone());
+            let (package, file_name) = (run.spec.program.clone(), run.jar_name.clone());
+            // A JAR requires nothing. What the earlier run required came from its settings.
+            let requires = Capabilities::default();
             let entry_classes = run.spec.entry_class.iter().cloned().collect();
             (
                 Program { package, file_name, entry_classes, is_new: false, requires },
