@@ -238,7 +238,7 @@ fn node_error(name: &str, response: &NodeResponse) -> RestError {
 
 /// Extracts the error message from a node's response.
 pub(crate) fn text_of(body: &Value) -> String {
-    let first = body.get("errors").and_then(|errors| errors.get(0)).or_else(|| body.get("error"));
+    let first = body.get("errors").and_then(|errors| errors.get(0));
     match first.unwrap_or(body) {
         Value::String(text) => text.clone(),
         other => other.to_string(),

@@ -208,7 +208,7 @@ impl Settings {
         let mut crl_beside_ca = None;
         if self.ca_file.is_none() {
             self.ca_file = resolve("ca-file", &context.ca_file)?;
-            // Generated contexts have no crl-file, because an older metactl would reject the key.
+            // Generated contexts have no crl-file, and use the CRL beside their CA.
             crl_beside_ca =
                 self.ca_file.as_ref().map(|ca| ca.with_file_name("crl.pem")).filter(|crl| crl.exists());
         }

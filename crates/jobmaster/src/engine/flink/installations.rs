@@ -12,7 +12,7 @@ use crate::config::HostConfig;
 
 const STATE_KEY: &str = "engine.flink.state-dir";
 const PLUGIN: &str = "metastore-flink-ha-";
-/// A class that only the current plugin has. A release that changes what the plugin does names one of its new classes here.
+/// A class that the plugin has had since 0.6.0. No application starts without it, so the previous release must have it too.
 const NEWEST_CLASS: &str = "metastore.flink.Endpoints";
 
 /// The validated settings of a node that runs Flink applications.

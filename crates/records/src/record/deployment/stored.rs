@@ -1,8 +1,7 @@
 //! Converts a deployment to and from its stored form.
 //!
-//! Dispatchers of the first release with deployments take steps beside later ones during a rolling upgrade. They read
-//! the goal and the phase as flags, and erase unknown fields below the top level. So the stored form keeps those flags,
-//! and has every later field that must last at its top level.
+//! The stored form is that of the first release with deployments: it has the goal and the phase as flags, and the fields
+//! that were added since at its top level.
 
 use std::collections::BTreeMap;
 

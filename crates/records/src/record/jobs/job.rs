@@ -277,7 +277,7 @@ fields!(Job with Creator, Options {
     "requires": Capabilities => pub(in crate::record) stored_requirements, pub(in crate::record) set_stored_requirements;
     /// Whether main() was started for a Flink cluster and no owner has seen it return or fail.
     "main_pending": bool => pub is_main_pending, pub(crate) set_main_pending;
-    /// True if `spec.parallelism` is only a placeholder for earlier releases.
+    /// True if `spec.parallelism` is only a placeholder, because Flink's `parallelism.default` applies.
     "flinks_parallelism": bool => pub(crate) uses_flinks_parallelism, pub(crate) set_flinks_parallelism;
     /// The events that the other fields no longer show.
     "history": Log => pub(crate) stored_log, pub(crate) set_stored_log;

@@ -107,7 +107,7 @@ fields!(Node {
     "faults": BTreeMap<String, String> => pub faults, pub set_faults(&BTreeMap<String, String>);
     /// Returns the process's values of the config keys that act on the whole cluster.
     "settings": Settings => pub settings, pub set_settings(&Settings);
-    /// `https` if the REST API uses TLS. Earlier releases prepend `http://` to `rest_address`, so it has no scheme.
+    /// `https` if the REST API uses TLS. `rest_address` has no scheme.
     "rest_scheme": Option<&str> => rest_scheme, set_rest_scheme;
 });
 
