@@ -1,7 +1,7 @@
 //! Decides which releases may run in one cluster with this one.
 //!
 //! An older process would silently ignore records and settings, such as teams or secrets. It cannot be made to stop, so the
-//! newer side refuses: `metactl cluster upgrade` does not begin, and no dispatcher or node registers. An older process that
+//! newer side refuses: `metactl cluster upgrade` does not begin, and no new dispatcher or node registers. An older process that
 //! joins later is reported as an odd host, and no job is placed on it.
 
 use semver::Version;

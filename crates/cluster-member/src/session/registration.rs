@@ -7,7 +7,7 @@ use meta_client::inspect::Inspect;
 use meta_client::{Kv, KvError};
 use meta_types::LeaseId;
 use records::keys::{NodeKey, NodeSeenKey};
-use records::nodes::{Register, register_unless_reserved, reserving_lease};
+use records::nodes::{Register, is_newcomer, register_unless_reserved, reserving_lease};
 use records::record::Node;
 use records::version::too_old;
 use records::{Failure, Scope, View, commit};
@@ -20,7 +20,7 @@ use crate::watch_cache::change_after;
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the lease of a reservation is checked, whose end changes no record.
 const RESERVATION_POLL: Duration = Duration::from_millis(500);
-/// How long a replica has to report its version. One that is down delays each registration by that time.
+/// How long a replica has to report its version. One that is down delays a newcomer's registration by that time.
 const VERSION_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often a replica that is too old is asked again. Its upgrade changes no record.
 const OLD_REPLICA_POLL: Duration = Duration::from_secs(2);
@@ -159,6 +159,7 @@ async fn wait_for_name(
         };
         let (reason, poll) = match register_unless_reserved(&view, &request, ended) {
             Err(rejection) => (rejection.to_string(), poll),
+            Ok(_) if !is_newcomer(&view, &request)? => return Ok(ended),
             Ok(_) => match old_replica(kv.inspect()).await {
                 Some(problem) => (problem, OLD_REPLICA_POLL),
                 None => return Ok(ended),

@@ -19,7 +19,7 @@ pub use departures::{
 };
 pub(crate) use drain::is_batch;
 pub use drain::{cancel_drain, cordon, drain, is_cordoned, is_draining, leaves_at, must_leave, only_cordon};
-pub use register::{Register, end_registration, register, say_stopping, update};
+pub use register::{Register, end_registration, is_newcomer, register, say_stopping, update};
 pub use register::{register_unless_reserved, report_overload, reserve_name, reserving_lease};
 
 /// True if this incarnation of the node is still registered.

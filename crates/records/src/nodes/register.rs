@@ -30,8 +30,8 @@ pub struct Register {
     pub lease: LeaseId,
 }
 
-/// Registers a process and returns its incarnation. Fails with [`Class::NotYet`] while another process holds the name
-/// or is [too old](crate::version), and with [`Class::Frozen`] in a frozen cluster. Scope: [`crate::Scope::registration`].
+/// Registers a process and returns its incarnation. Fails with [`Class::NotYet`] while another process holds the name,
+/// and with [`Class::Frozen`] in a frozen cluster. Scope: [`crate::Scope::registration`].
 pub fn register(view: &View, request: &Register) -> Result<Plan<NodeRef>, Rejection> {
     check_node(&request.name)?;
     refuse_if_frozen(view)?;
@@ -41,7 +41,6 @@ pub fn register(view: &View, request: &Register) -> Result<Plan<NodeRef>, Reject
     if let Some(own) = held.as_ref().filter(|held| held.boot == request.node.boot) {
         return Ok(Plan::already(NodeRef { node: name, incarnation: own.create_revision }));
     }
-    refuse_if_any_too_old(view)?;
     match held {
         Some(_) => Err(Rejection::new(
             Class::NotYet,
@@ -59,6 +58,13 @@ pub fn register(view: &View, request: &Register) -> Result<Plan<NodeRef>, Reject
     }
 }
 
+/// True if the name has not been registered with this version before. Only a newcomer waits for a process that is too old.
+/// Otherwise one stray host could keep an upgraded cluster from restarting. Scope: the name's [`NodeSeenKey`].
+pub fn is_newcomer(view: &View, request: &Register) -> Result<bool, Rejection> {
+    let seen = view.readable(&NodeSeenKey::new(&request.name))?;
+    Ok(seen.is_none_or(|seen| seen.version != request.node.version))
+}
+
 /// A record without a lease is ignored: it belongs to no process, and would never expire.
 fn refuse_if_any_too_old(view: &View) -> Result<(), Rejection> {
     let mut leased = view.all::<NodeKey>()?.into_iter().filter(|(_, node)| node.lease != 0);
@@ -70,13 +76,17 @@ fn refuse_if_any_too_old(view: &View) -> Result<(), Rejection> {
     }
 }
 
-/// Like [`register`], but also fails with [`Class::NotYet`] while the name is reserved for another work directory. `ended` is
-/// a lease that the caller has seen to have ended. Scope: [`crate::Scope::registration`] and the name's [`NodeSeenKey`].
+/// Like [`register`], but also fails with [`Class::NotYet`] while the name is reserved for another work directory, or while
+/// a process is [too old](crate::version) for a newcomer. `ended` is a lease that the caller has seen to have ended.
+/// Scope: [`crate::Scope::registration`] and the name's [`NodeSeenKey`].
 pub fn register_unless_reserved(
     view: &View,
     request: &Register,
     ended: Option<LeaseId>,
 ) -> Result<Plan<NodeRef>, Rejection> {
+    if is_newcomer(view, request)? {
+        refuse_if_any_too_old(view)?;
+    }
     let (plan, name) = (register(view, request)?, &request.name);
     if plan.is_empty() {
         return Ok(plan);
