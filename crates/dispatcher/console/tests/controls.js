@@ -237,6 +237,20 @@ const SCHEDULE = [
   ),
 ];
 
+/** The page that repeats a failed run of a schedule. With `changed`, the schedule has got this run since. */
+function onScheduledRun(label, changed) {
+  async function prepare({ api, runs, schedule }, name) {
+    await schedule(name, ONE_FAILURE.run);
+    await ONE_FAILURE.setUp((action) => api(`POST /schedules/${name}/${action}`), () => api(`GET /schedules/${name}`));
+    if (changed) await schedule(name, changed);
+    const [{ jobid }] = await runs(`schedule=${name}`);
+    return { page: `/ui/submit?from=${jobid}`, count: async () => (await runs(`schedule=${name}`)).length - 1 };
+  }
+  return { label, says: /run is triggered/, prepare };
+}
+
+const SCHEDULED_RUN = [onScheduledRun("Repeat due time"), onScheduledRun("Run the changed schedule instead", NEVER_STARTS)];
+
 // Deployments.
 
 /** `setUp` runs after the deployment is created. `count` gets its details. */
@@ -330,7 +344,12 @@ const DECLARE_DEAD = {
   label: "Declare dead",
   says: /No job waits/,
   async prepare(fixtures) {
-    const { toMove } = await lostNode(fixtures);
+    const { toMove, toCancel } = await lostNode(fixtures);
+    // The request is rejected while one of the node's other jobs may still run.
+    await until("the other jobs to move", async () => {
+      const owners = await fixtures.cluster.metactl("get", "--prefix", "/job-owner/");
+      return owners.split("\n").filter((line) => line.includes('"node":"jobmaster-2"')).length <= 1 + toCancel.length;
+    });
     return { page: "/ui/nodes", count: async () => (await fixtures.api(`GET /jobs/${toMove}/history`)).attempts.length - 1 };
   },
 };
@@ -367,6 +386,7 @@ export const CONTROLS = [
   ...inFile("pages/teams.rs", [REMOVE_MEMBER]),
   ...inFile("pages/schedules.rs", [CREATE_SCHEDULE]),
   ...inFile("pages/schedule.rs", SCHEDULE),
+  ...inFile("html/repeat_parts.rs", SCHEDULED_RUN),
   ...inFile("pages/deployment/mod.rs", DEPLOYMENT),
   ...inFile("pages/run.rs", [FORCE_CANCEL]),
   ...inFile("html/node_parts.rs", [DECLARE_DEAD]),

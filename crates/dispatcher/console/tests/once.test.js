@@ -13,6 +13,8 @@ import { startFlink } from "./flink.js";
 import { startLossyProxy } from "./lossy-proxy.js";
 
 const SOURCES = join(import.meta.dirname, "../../src/console");
+/** The console takes two presses within this time for a double click. */
+const DOUBLE_PRESS_MS = 500;
 
 let cluster, flink, browser, proxy, fixtures, page;
 let objects = 0;
@@ -63,6 +65,13 @@ async function press(control, target) {
   const needsConfirmation = await button.getAttribute("data-confirm");
   await button.dblclick({ noWaitAfter: true });
   if (needsConfirmation) await page.locator("#dialog-confirm").dblclick({ noWaitAfter: true });
+  return { needsConfirmation };
+}
+
+/** Runs in the page, and shortens the backoff between the attempts of a change. */
+function shortenPauses() {
+  const original = window.setTimeout;
+  window.setTimeout = (callback, ms) => original(callback, ms <= 1000 ? ms / 10 : ms);
 }
 
 /** Returns what the page says about the last press, and closes its dialog. */
@@ -107,9 +116,11 @@ const FAULTS = {
   async "a proxy that fails until the user tries again"(control, target) {
     proxy.frozen = target.page;
     proxy.lose = (_, response) => response.writeHead(502).end();
-    await press(control, target);
+    await page.evaluate(shortenPauses);
+    const { needsConfirmation } = await press(control, target);
     assert.match(await outcome(), /outcome is unknown\. It is safe to try again/);
     proxy.lose = undefined;
+    if (control.label && !needsConfirmation) await page.waitForTimeout(DOUBLE_PRESS_MS);
     await press(control, target);
     return outcome();
   },
@@ -216,7 +227,7 @@ test("a slow double click on Cordon does not press Uncordon", async () => {
   const uncordon = page.getByRole("button", { name: "Uncordon" });
   await page.getByRole("button", { name: "Cordon" }).click();
   await uncordon.hover();
-  await page.waitForTimeout(500);
+  await page.waitForTimeout(DOUBLE_PRESS_MS);
   await page.mouse.down({ clickCount: 2 });
   await page.mouse.up({ clickCount: 2 });
   assert.equal(await uncordon.getAttribute("aria-busy", { timeout: 5000 }), null);
@@ -245,9 +256,9 @@ for (const control of CONTROLS) {
       const target = await control.prepare(fixtures, `object-${++objects}`);
       await open(target.page);
       const said = await pressWithFault(control, target);
+      if (said !== undefined) assert.match(said, control.says);
       await until("an effect", target.count);
       assert.equal(await target.count(), 1, `the page said: ${said}`);
-      if (said !== undefined) assert.match(said, control.says);
     });
   }
 }
