@@ -34,7 +34,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Query individual replicas for their status, health or keyspace hash.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
-pub enum Endpoint {
+pub(crate) enum Endpoint {
     /// Show each replica's version, database size, leadership and Raft progress.
     Status(Replicas),
     /// Check that each replica serves a linearizable read.
@@ -58,14 +58,14 @@ pub enum Endpoint {
 
 /// The flag that selects the replicas to query.
 #[derive(Debug, Args)]
-pub struct Replicas {
+pub(crate) struct Replicas {
     /// Use every member of the cluster, not only those in --endpoints.
     #[arg(long)]
     cluster: bool,
 }
 
 impl Endpoint {
-    pub async fn run(self, globals: &Globals) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         match self {
             Self::Status(replicas) => status(globals, &replicas.endpoints(globals).await?).await,
             Self::Health { replicas, wait } => health(globals, &replicas, wait).await,
@@ -242,7 +242,7 @@ async fn hash_kv(globals: &Globals, endpoints: &[String], revision: i64) -> Comm
     for endpoint in endpoints {
         let store = Store::connect_to(endpoint, globals).await?;
         let mut reply = store.call("", store.maintenance().hash_kv(pb::HashKvRequest { revision })).await?;
-        // Before the first compaction, replicas of earlier releases return 0 and later ones -1.
+        // Before the first compaction, the store returns -1, as etcd does.
         reply.compact_revision = reply.compact_revision.max(0);
         let numbers = [i64::from(reply.hash), reply.compact_revision, reply.hash_revision];
         rows.push([endpoint.clone()].into_iter().chain(numbers.map(|number| number.to_string())).collect());
