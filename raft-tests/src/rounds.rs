@@ -38,7 +38,7 @@ pub(crate) fn short_leases(options: ClusterOptions) -> ClusterOptions {
 /// The lease TTL that [`steady_leases`] sets.
 pub const STEADY_LEASE: Duration = Duration::from_secs(6);
 
-/// Sets longer leases, for tests that count attempts. A busy machine can stall a node for longer than [`short_leases`]
+/// Sets longer leases, for tests that count attempts. A busy machine can stall a node for longer than `short_leases`
 /// allow, and the node's jobs would then fail over without any injected fault.
 pub fn steady_leases(options: ClusterOptions) -> ClusterOptions {
     let lease = format!("{}s", STEADY_LEASE.as_secs());

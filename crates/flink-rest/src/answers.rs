@@ -139,7 +139,7 @@ pub struct JobFacts {
     pub id: String,
     /// The job's display name.
     pub name: String,
-    /// One of [`JOB_STATES`].
+    /// One of `JOB_STATES`.
     pub state: String,
     /// The start time, in milliseconds since the Unix epoch.
     pub start_ms: u64,

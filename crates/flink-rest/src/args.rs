@@ -23,7 +23,7 @@ pub(crate) fn split_command_line(text: &str) -> Vec<String> {
     words
 }
 
-/// Like [`split_command_line`], but returns `None` if there are no arguments.
+/// Like `split_command_line`, but returns `None` if there are no arguments.
 pub fn command_line(text: &str) -> Option<Vec<String>> {
     Some(split_command_line(text)).filter(|words| !words.is_empty())
 }

@@ -1,7 +1,7 @@
 //! Provides what every server process needs: startup, config, logging, metrics, HTTP serving and shutdown.
 //!
 //! A process parses [`boot::BootArgs`], loads its config, calls [`telemetry::init`], binds its ports with
-//! [`net::bind`], runs, and ends with [`shutdown::Shutdown::finish`]. Nothing in this crate depends on its role.
+//! [`net`], runs, and ends with [`shutdown::Shutdown::finish`]. Nothing in this crate depends on its role.
 
 #[cfg(not(target_os = "linux"))]
 compile_error!("Metastore needs Linux: on macOS or Windows, build and run it in a virtual machine");

@@ -47,7 +47,7 @@ pub struct AcceptPolicy {
     pub client_auth: ClientAuth,
     /// Also accept connections without TLS. Default: false.
     pub allow_plain: bool,
-    /// The ALPN protocols, in order of preference. Default: [`crate::ALPN_HTTP`].
+    /// The ALPN protocols, in order of preference. Default: `ALPN_HTTP`.
     pub alpn: &'static [&'static str],
     /// Close a user's connection when its certificate expires or its CA is removed. The connections of the cluster's own
     /// processes stay open, so that a rotation fails no request. Default: false.

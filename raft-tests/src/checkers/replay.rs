@@ -20,7 +20,7 @@ pub struct LogEntry {
     pub index: u64,
     /// The term it was appended in.
     pub term: u64,
-    /// When it was first known to be committed ([`crate::invariants::Invariants::committed_at`]).
+    /// When it was first known to be committed (`Invariants::committed_at`).
     pub committed_at: Option<Duration>,
     /// The payload; `None` for a blank or membership entry.
     pub batch: Option<Batch>,

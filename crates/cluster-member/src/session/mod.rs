@@ -98,7 +98,7 @@ impl Deref for ActiveSession {
     }
 }
 
-/// Waits until `drained` signals that no request is in flight, for at most [`DRAIN_WITHIN`].
+/// Waits until `drained` signals that no request is in flight, for at most `DRAIN_WITHIN`.
 pub async fn until_drained(drained: &CancellationToken, me: &NodeRef) {
     if timeout(DRAIN_WITHIN, drained.cancelled()).await.is_err() {
         tracing::warn!(node = me.node, "timed out draining requests in flight; revoking the node lease");

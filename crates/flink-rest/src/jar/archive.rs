@@ -77,7 +77,7 @@ impl<R: Read + Seek> Archive<R> {
         Ok(found)
     }
 
-    /// The JARs that Flink puts on the class path, in its order. Fails above [`MAX_NESTED_JARS`].
+    /// The JARs that Flink puts on the class path, in its order. Fails above `MAX_NESTED_JARS`.
     pub fn nested_jars(&mut self) -> io::Result<Vec<NestedJar>> {
         let (mut jars, mut index_of) = (Vec::<NestedJar>::new(), HashMap::new());
         self.directory.scan(&mut self.file, |name, entry| {

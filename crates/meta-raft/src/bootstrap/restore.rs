@@ -83,7 +83,7 @@ impl Restore {
         self.create(rng, (core, staging), &identity, first, None)
     }
 
-    /// Like [`Restore::run`], for a state from [`meta_core::Builder`] that is attached to its staging
+    /// Like [`Restore::run_in`], for a state from [`meta_core::Builder`] that is attached to its staging
     /// directory. A `revision_bump` of 0 keeps its history.
     ///
     /// The other members may be empty, or be restored from the same data. At their first start, one restored member

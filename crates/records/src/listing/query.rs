@@ -85,7 +85,7 @@ pub struct Query {
     pub limit: usize,
     /// The previous page's [`super::Page::next`], or `None` for the first page.
     pub cursor: Option<Cursor>,
-    /// Bounds the work for one page; [`MAX_EXAMINED`] by default. Rows of one millisecond are examined together.
+    /// Bounds the work for one page; `MAX_EXAMINED` by default. Rows of one millisecond are examined together.
     pub max_examined: usize,
 }
 

@@ -51,7 +51,7 @@ impl Sites {
     }
 }
 
-/// Makes the [`substitutes`] fetch a READY package, by recording their copies as FETCHING. With `has_new_source`, the nodes
+/// Makes substitute nodes fetch a READY package, by recording their copies as FETCHING. With `has_new_source`, the nodes
 /// that have failed to fetch it try again at once. Scope: [`crate::Scope::package`].
 pub fn assign_copies(view: &View, unit: &UnitId, has_new_source: bool) -> Result<Plan<()>, Rejection> {
     let key = UnitKey::new(unit);
