@@ -15,7 +15,7 @@ use testkit::{ClusterOptions, Rest, eventually_async};
 /// This TTL outlasts every test, so work moves only when a lease is released, never because one expires.
 const LEASE: &str = "10m";
 
-pub fn long_leases(options: ClusterOptions) -> ClusterOptions {
+pub(crate) fn long_leases(options: ClusterOptions) -> ClusterOptions {
     options.set("node.lease", LEASE).set("node.lease.margin", "60s").set("node.reattach-timeout", "200ms")
 }
 

@@ -23,14 +23,14 @@ use crate::support::{Cluster, D1, D2, NO_BODY, Slots, WAIT_TIMEOUT, multipart};
 const NO_QUERY: &str = "";
 
 /// A real node in this process. It stores packages on disk, but has no Java.
-pub struct RealNode {
+pub(crate) struct RealNode {
     node: Node,
     shutdown: Shutdown,
     work_dir: PathBuf,
 }
 
 /// Starts dispatchers whose long grace period keeps the copy records of dead nodes. Also returns a directory for nodes.
-pub async fn start_dispatchers(dispatchers: usize) -> (Cluster, tempfile::TempDir) {
+pub(crate) async fn start_dispatchers(dispatchers: usize) -> (Cluster, tempfile::TempDir) {
     let mut cluster = Cluster::without_dispatchers();
     for _ in 0..dispatchers {
         let kv = Arc::new(cluster.kv.clone());
@@ -39,7 +39,7 @@ pub async fn start_dispatchers(dispatchers: usize) -> (Cluster, tempfile::TempDi
     (cluster, tempfile::tempdir().unwrap())
 }
 
-pub async fn real_node(cluster: &Cluster, dir: &Path, name: &str) -> RealNode {
+pub(crate) async fn real_node(cluster: &Cluster, dir: &Path, name: &str) -> RealNode {
     let work_dir = dir.join(name);
     let options = NodeOptions {
         name: name.into(),
@@ -66,7 +66,7 @@ impl RealNode {
     }
 
     /// Returns the path of the JAR in a package that the dispatcher has named.
-    pub fn jar(&self, name: &str) -> PathBuf {
+    pub(crate) fn jar(&self, name: &str) -> PathBuf {
         self.work_dir.join("icp").join(name).join("1/job.jar")
     }
 
@@ -74,13 +74,13 @@ impl RealNode {
         flip_bit(&self.package().join(file));
     }
 
-    pub async fn stop(&self) {
+    pub(crate) async fn stop(&self) {
         self.shutdown.finish(WAIT_TIMEOUT).await;
     }
 }
 
 /// Corrupts a file, and restores its modification time, so that only a check of the content finds the damage.
-pub fn flip_bit(file: &Path) {
+pub(crate) fn flip_bit(file: &Path) {
     let mut bytes = std::fs::read(file).unwrap();
     bytes[0] ^= 1;
     std::fs::set_permissions(file, std::fs::Permissions::from_mode(0o644)).unwrap();
@@ -90,7 +90,7 @@ pub fn flip_bit(file: &Path) {
 }
 
 /// Creates the package `lib:1.0.0`, with two files of three bytes each.
-pub async fn create(cluster: &Cluster, query: &str) {
+pub(crate) async fn create(cluster: &Cluster, query: &str) {
     let parts = [Part::file("f", "a.jar", b"one"), Part::file("f", "lib/b.jar", b"two")];
     let (content_type, body) = multipart(&parts);
     let path = format!("/icp/lib/1.0.0?{query}");

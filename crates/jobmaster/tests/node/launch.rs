@@ -10,13 +10,13 @@ use records::record::{JobSpec, JobState};
 use crate::common::{Cluster, NO_QUERY, create_package, deploy, fake_main, spec};
 
 /// Adds configuration entries to a job's spec.
-pub fn configured(mut spec: JobSpec, pairs: &[(&str, &str)]) -> JobSpec {
+pub(crate) fn configured(mut spec: JobSpec, pairs: &[(&str, &str)]) -> JobSpec {
     spec.configuration.extend(pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())));
     spec
 }
 
 /// Returns the options of a node that runs a real JVM.
-pub fn java_options(cluster: &Cluster) -> NodeOptions {
+pub(crate) fn java_options(cluster: &Cluster) -> NodeOptions {
     let mut options = cluster.options("jvm");
     options.host.java = "java".into();
     options
@@ -24,7 +24,11 @@ pub fn java_options(cluster: &Cluster) -> NodeOptions {
 
 /// Runs `examples/hello.jar` on a node of its own, with the configuration entries in `pairs`. Returns the job's final
 /// state, and its stdout followed by its stderr.
-pub async fn hello(cluster: &Cluster, options: NodeOptions, pairs: &[(&str, &str)]) -> (JobState, String) {
+pub(crate) async fn hello(
+    cluster: &Cluster,
+    options: NodeOptions,
+    pairs: &[(&str, &str)],
+) -> (JobState, String) {
     let node = cluster.node_with(options).await;
     let jar = include_bytes!("../../../../examples/hello.jar");
     let program = create_package(cluster, &node, "hello", NO_QUERY, &[("app.jar", jar)]).await;

@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use crate::cut_net::CuttableNet;
 
 /// The timeout of every wait and request that is expected to succeed.
-pub const TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 struct RealClock(Instant);
 
@@ -41,7 +41,7 @@ impl Rng for RealRng {
 }
 
 /// Returns the production clock, randomness, disk, network and threads.
-pub fn seams() -> Seams {
+pub(crate) fn seams() -> Seams {
     Seams {
         clock: Arc::new(RealClock(Instant::now())),
         rng: Arc::new(RealRng),
@@ -52,7 +52,7 @@ pub fn seams() -> Seams {
 }
 
 /// A replica's configuration, and its handle while it runs.
-pub struct Node {
+pub(crate) struct Node {
     pub options: RaftOptions,
     pub join: JoinOptions,
     /// The replaceable clock, randomness, disk, network and threads.
@@ -63,13 +63,13 @@ pub struct Node {
 }
 
 /// The replicas of a test, and the temporary directory that holds their data directories.
-pub struct Cluster {
+pub(crate) struct Cluster {
     pub nodes: Vec<Node>,
     dir: TempDir,
 }
 
 /// Returns short heartbeat and election timeouts, so that elections finish quickly.
-pub fn fast_timing() -> Timing {
+pub(crate) fn fast_timing() -> Timing {
     Timing {
         heartbeat: Duration::from_millis(50),
         election_min: Duration::from_millis(250),
@@ -79,17 +79,17 @@ pub fn fast_timing() -> Timing {
 }
 
 /// Stores the replica's log and checkpoints on an in-memory disk.
-pub fn on_mem_disk(node: &mut Node, disk: MemDisk) {
+pub(crate) fn on_mem_disk(node: &mut Node, disk: MemDisk) {
     node.seams.disk = Arc::new(disk);
     node.options.checkpoints.kind = CheckpointKind::Disk;
     node.options.wal = WalOptions { segment_bytes: 64 * 1024, prewrite_bytes: 0, ..WalOptions::default() };
 }
 
 /// Leaves the options as [`Cluster::prepare`] sets them.
-pub fn default_options(_: &mut RaftOptions) {}
+pub(crate) fn default_options(_: &mut RaftOptions) {}
 
 /// Makes the replica write a checkpoint and purge its log after a few entries.
-pub fn small_log(options: &mut RaftOptions) {
+pub(crate) fn small_log(options: &mut RaftOptions) {
     options.checkpoints =
         CheckpointOptions { min_log_bytes: 8 * 1024, kind: CheckpointKind::Sled, ..Default::default() };
     options.wal = WalOptions {
@@ -102,7 +102,7 @@ pub fn small_log(options: &mut RaftOptions) {
 
 impl Cluster {
     /// Configures `n` replicas and binds their ports, but does not start them.
-    pub async fn prepare(n: usize, adjust: impl Fn(&mut RaftOptions)) -> Self {
+    pub(crate) async fn prepare(n: usize, adjust: impl Fn(&mut RaftOptions)) -> Self {
         let _ = tracing_subscriber::fmt()
             .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
             .with_test_writer()
@@ -144,7 +144,7 @@ impl Cluster {
     }
 
     /// Starts `n` replicas and waits until they have formed a cluster and serve requests.
-    pub async fn start(n: usize, adjust: impl Fn(&mut RaftOptions)) -> Self {
+    pub(crate) async fn start(n: usize, adjust: impl Fn(&mut RaftOptions)) -> Self {
         let mut cluster = Self::prepare(n, adjust).await;
         futures_util::future::join_all(cluster.nodes.iter_mut().map(Node::start)).await;
         cluster.wait_until_serving().await;
@@ -152,7 +152,7 @@ impl Cluster {
     }
 
     /// Configures one more replica, with a bound port and an empty directory. Neither starts it nor makes it a member.
-    pub async fn add_node(&mut self, name: &str) -> &mut Node {
+    pub(crate) async fn add_node(&mut self, name: &str) -> &mut Node {
         let port = TcpNet.bind(&format!("{}:0", testkit::own_address())).await.unwrap();
         let mut options = self.nodes[0].options.clone();
         options.node_name = name.into();
@@ -171,7 +171,7 @@ impl Cluster {
     }
 
     /// Waits until every running replica serves requests.
-    pub async fn wait_until_serving(&self) {
+    pub(crate) async fn wait_until_serving(&self) {
         for node in &self.nodes {
             if let Some(handle) = &node.handle {
                 wait_for(handle, |status| status.serving).await;
@@ -180,12 +180,12 @@ impl Cluster {
     }
 
     /// Returns the handle of replica `i`, which must be running.
-    pub fn at(&self, i: usize) -> &RaftHandle {
+    pub(crate) fn at(&self, i: usize) -> &RaftHandle {
         self.nodes[i].handle.as_ref().expect("the replica is running")
     }
 
     /// Waits until all running replicas agree on a running leader, and returns its index.
-    pub async fn leader(&self) -> usize {
+    pub(crate) async fn leader(&self) -> usize {
         let running: Vec<usize> = (0..self.nodes.len()).filter(|i| self.nodes[*i].handle.is_some()).collect();
         let found = async {
             let mut receivers: Vec<_> = running.iter().map(|i| self.at(*i).status()).collect();
@@ -206,7 +206,7 @@ impl Cluster {
     }
 
     /// Stops all replicas.
-    pub async fn stop(&mut self) {
+    pub(crate) async fn stop(&mut self) {
         for node in &mut self.nodes {
             node.stop().await;
         }
@@ -215,17 +215,17 @@ impl Cluster {
 
 impl Node {
     /// Starts the replica, and panics if that fails.
-    pub async fn start(&mut self) {
+    pub(crate) async fn start(&mut self) {
         self.try_start().await.expect("the replica starts");
     }
 
     /// Starts the replica, or returns the startup error.
-    pub async fn try_start(&mut self) -> Result<(), StartError> {
+    pub(crate) async fn try_start(&mut self) -> Result<(), StartError> {
         self.try_start_with(Arc::new(NoHook)).await
     }
 
     /// Starts the replica with a hook that observes the applied entries.
-    pub async fn start_with(&mut self, hook: Arc<dyn ApplyHook>) {
+    pub(crate) async fn start_with(&mut self, hook: Arc<dyn ApplyHook>) {
         self.try_start_with(hook).await.expect("the replica starts");
     }
 
@@ -243,18 +243,18 @@ impl Node {
     }
 
     /// Tries to start a second replica on this replica's data directory.
-    pub async fn try_start_duplicate(&self) -> Result<RaftHandle, StartError> {
+    pub(crate) async fn try_start_duplicate(&self) -> Result<RaftHandle, StartError> {
         let port = TcpNet.bind("127.0.0.1:0").await.unwrap();
         start_member(Startup::new(self.options.clone(), self.seams.clone(), port, Arc::new(NoHook))).await
     }
 
     /// Gives the replica a network that the test can cut. Call it before the replica starts.
-    pub async fn use_cuttable_net(&mut self) -> CuttableNet {
+    pub(crate) async fn use_cuttable_net(&mut self) -> CuttableNet {
         self.use_net(CuttableNet::new()).await
     }
 
     /// Makes the replica use `net`, and returns `net`. Call it before the replica starts.
-    pub async fn use_net<N: Net + Clone>(&mut self, net: N) -> N {
+    pub(crate) async fn use_net<N: Net + Clone>(&mut self, net: N) -> N {
         self.close_port(); // Frees the address, so that `net` can bind it.
         self.port = Some(net.bind(&self.options.peer_addr).await.expect("the replica's port is free again"));
         self.seams.net = Arc::new(net.clone());
@@ -262,38 +262,38 @@ impl Node {
     }
 
     /// Closes the port of a replica that has not started, so that connections to it are refused.
-    pub fn close_port(&mut self) {
+    pub(crate) fn close_port(&mut self) {
         self.port = None;
     }
 
     /// Shuts the replica down if it is running.
-    pub async fn stop(&mut self) {
+    pub(crate) async fn stop(&mut self) {
         if let Some(handle) = self.handle.take() {
             handle.shutdown().await;
         }
     }
 
     /// Deletes the whole data directory.
-    pub fn remove_data_dir(&self) {
+    pub(crate) fn remove_data_dir(&self) {
         self.remove_dir("");
     }
 
     /// Deletes the subdirectory `name` of the data directory. This can fail if the replica still writes there after
     /// `stop`, which would be a bug.
-    pub fn remove_dir(&self, name: &str) {
+    pub(crate) fn remove_dir(&self, name: &str) {
         let directory = self.path(name);
         std::fs::remove_dir_all(&directory)
             .unwrap_or_else(|error| panic!("{}: {error}", directory.display()));
     }
 
     /// Returns the path of `name` in the replica's data directory.
-    pub fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.options.data_dir.join(name)
     }
 }
 
 /// Waits until the replica's status satisfies `wanted`, and returns that status.
-pub async fn wait_for(handle: &RaftHandle, wanted: impl Fn(&RaftStatus) -> bool) -> RaftStatus {
+pub(crate) async fn wait_for(handle: &RaftHandle, wanted: impl Fn(&RaftStatus) -> bool) -> RaftStatus {
     let mut status = handle.status();
     let found = tokio::time::timeout(TIMEOUT, status.wait_for(|status| wanted(status))).await;
     match found {
@@ -304,7 +304,7 @@ pub async fn wait_for(handle: &RaftHandle, wanted: impl Fn(&RaftStatus) -> bool)
 
 /// Waits until the replica has applied the cluster info (id, name and current feature level). The leader writes it
 /// shortly after it starts to serve.
-pub async fn wait_for_cluster_info(handle: &RaftHandle) {
+pub(crate) async fn wait_for_cluster_info(handle: &RaftHandle) {
     let mut applied = handle.applied();
     let has_info = async {
         while handle.core().read().cluster().is_none_or(|cluster| cluster.feature_level < FEATURE_LEVEL) {
@@ -315,42 +315,46 @@ pub async fn wait_for_cluster_info(handle: &RaftHandle) {
 }
 
 /// Returns the index of the replica that is neither `a` nor `b`, in a cluster of three.
-pub fn third_replica(a: usize, b: usize) -> usize {
+pub(crate) fn third_replica(a: usize, b: usize) -> usize {
     3 - a - b // The indexes 0, 1 and 2 add up to 3.
 }
 
 /// Returns the flow of a test's commands. Without one, they would count as the replica's own.
-pub fn client_flow() -> Option<Flow> {
+pub(crate) fn client_flow() -> Option<Flow> {
     Some(Flow::of(()))
 }
 
 /// Builds a put command.
-pub fn put(key: impl Into<String>, value: impl Into<String>) -> Command {
+pub(crate) fn put(key: impl Into<String>, value: impl Into<String>) -> Command {
     let (key, value) = (key.into().into_bytes().into(), value.into().into_bytes().into());
     Command::Put(PutRequest { key, value, ..PutRequest::default() })
 }
 
 /// Puts a key and asserts that the put succeeds.
-pub async fn write(handle: &RaftHandle, key: &str, value: &str) -> Outcome {
+pub(crate) async fn write(handle: &RaftHandle, key: &str, value: &str) -> Outcome {
     let outcome = handle.propose(client_flow(), &put(key, value), TIMEOUT).await.expect("the put commits");
     assert!(outcome.result.is_ok(), "{outcome:?}");
     outcome
 }
 
 /// Puts the value "v" and returns the outcome or the error.
-pub async fn try_write(handle: &RaftHandle, key: &str, timeout: Duration) -> Result<Outcome, ProposeError> {
+pub(crate) async fn try_write(
+    handle: &RaftHandle,
+    key: &str,
+    timeout: Duration,
+) -> Result<Outcome, ProposeError> {
     handle.propose(client_flow(), &put(key, "v"), timeout).await
 }
 
 /// The index of the replica to which a helper sends its requests.
 #[derive(Clone, Copy)]
-pub struct Via(pub usize);
+pub(crate) struct Via(pub usize);
 
 /// The log index that a purge must pass.
-pub struct PastIndex(pub u64);
+pub(crate) struct PastIndex(pub u64);
 
 /// Writes until every running replica has written a checkpoint and purged its log past `index`.
-pub async fn write_until_purged(cluster: &Cluster, Via(via): Via, PastIndex(index): PastIndex) {
+pub(crate) async fn write_until_purged(cluster: &Cluster, Via(via): Via, PastIndex(index): PastIndex) {
     /// A few values of this size trigger a checkpoint.
     const VALUE_BYTES: usize = 1000;
     /// Checkpoints are paced, so they are slow on a busy machine.
@@ -371,20 +375,20 @@ pub async fn write_until_purged(cluster: &Cluster, Via(via): Via, PastIndex(inde
 }
 
 /// Reads a key linearizably.
-pub async fn read(handle: &RaftHandle, key: &str) -> Option<String> {
+pub(crate) async fn read(handle: &RaftHandle, key: &str) -> Option<String> {
     handle.read_index(TIMEOUT).await.expect("a read");
     read_local(handle, key)
 }
 
 /// Reads a key from the replica's local state, which may be stale.
-pub fn read_local(handle: &RaftHandle, key: &str) -> Option<String> {
+pub(crate) fn read_local(handle: &RaftHandle, key: &str) -> Option<String> {
     let core = handle.core();
     let reply = core.read().range(&RangeRequest::get(key.to_owned())).unwrap();
     reply.kvs.first().map(|kv| String::from_utf8(kv.value.to_vec()).unwrap())
 }
 
 /// Returns the key's version in the local state: the number of puts applied to it, or 0 if it does not exist.
-pub fn version(handle: &RaftHandle, key: &str) -> i64 {
+pub(crate) fn version(handle: &RaftHandle, key: &str) -> i64 {
     let core = handle.core();
     let reply = core.read().range(&RangeRequest::get(key.to_owned())).unwrap();
     reply.kvs.first().map_or(0, |kv| kv.version)
@@ -398,7 +402,7 @@ async fn any_changed<T>(receivers: &mut [watch::Receiver<T>]) {
 }
 
 /// Waits until all running replicas have the same applied position, revision and state hash.
-pub async fn wait_for_same_state(cluster: &Cluster) {
+pub(crate) async fn wait_for_same_state(cluster: &Cluster) {
     let running: Vec<&RaftHandle> = cluster.nodes.iter().filter_map(|node| node.handle.as_ref()).collect();
     let same = async {
         let mut applied: Vec<_> = running.iter().map(|handle| handle.applied()).collect();

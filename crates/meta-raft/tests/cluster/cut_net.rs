@@ -15,7 +15,7 @@ const UNKNOWN_ADDR: &str = "";
 
 /// One replica's network. Clones share their state.
 #[derive(Clone)]
-pub struct CuttableNet {
+pub(crate) struct CuttableNet {
     cut: watch::Sender<bool>,
     reads_stalled: watch::Sender<bool>,
     /// An address that refuses this replica's connections, and the number of refused attempts.
@@ -26,7 +26,7 @@ pub struct CuttableNet {
 
 impl CuttableNet {
     /// Returns a network that is not cut.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             cut: watch::Sender::new(false),
             reads_stalled: watch::Sender::new(false),
@@ -36,18 +36,18 @@ impl CuttableNet {
     }
 
     /// From now on connections to this address are refused, as by a firewall.
-    pub fn refuse(&self, addr: &str) {
+    pub(crate) fn refuse(&self, addr: &str) {
         self.refused.send_replace((addr.to_owned(), 0));
     }
 
     /// Waits until a connection has been refused.
-    pub async fn wait_for_refused_connection(&self) {
+    pub(crate) async fn wait_for_refused_connection(&self) {
         let mut refused = self.refused.subscribe();
         refused.wait_for(|(_, attempts)| *attempts > 0).await.expect("`self` holds the sender");
     }
 
     /// Waits for the next beacon from this address.
-    pub async fn wait_for_beacon_from(&self, addr: &str) {
+    pub(crate) async fn wait_for_beacon_from(&self, addr: &str) {
         self.last_beacon_from.send_replace(String::new());
         self.last_beacon_from
             .subscribe()
@@ -69,17 +69,17 @@ impl CuttableNet {
     }
 
     /// Until the next partition, the replica can send but receives nothing.
-    pub fn stall_reads(&self) {
+    pub(crate) fn stall_reads(&self) {
         self.reads_stalled.send_replace(true);
     }
 
     /// Cuts the replica off from all others.
-    pub fn partition(&self) {
+    pub(crate) fn partition(&self) {
         self.cut.send_replace(true);
     }
 
     /// Ends the partition.
-    pub fn reconnect(&self) {
+    pub(crate) fn reconnect(&self) {
         self.reads_stalled.send_replace(false);
         self.cut.send_replace(false);
     }

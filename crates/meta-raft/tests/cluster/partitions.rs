@@ -9,7 +9,9 @@ use crate::common::*;
 use crate::cut_net::CuttableNet;
 
 /// Starts three replicas, and returns them with the networks that can partition each of them.
-pub async fn start_with_cuttable_nets(adjust: impl Fn(&mut RaftOptions)) -> (Cluster, Vec<CuttableNet>) {
+pub(crate) async fn start_with_cuttable_nets(
+    adjust: impl Fn(&mut RaftOptions),
+) -> (Cluster, Vec<CuttableNet>) {
     let mut cluster = Cluster::prepare(3, adjust).await;
     let mut nets = Vec::new();
     for node in &mut cluster.nodes {
@@ -21,7 +23,7 @@ pub async fn start_with_cuttable_nets(adjust: impl Fn(&mut RaftOptions)) -> (Clu
 }
 
 /// Waits until the other two replicas have elected a successor to the leader `partitioned`, and returns its index.
-pub async fn wait_for_new_leader(cluster: &Cluster, partitioned: usize) -> usize {
+pub(crate) async fn wait_for_new_leader(cluster: &Cluster, partitioned: usize) -> usize {
     let old = cluster.at(partitioned).status().borrow().member_id;
     let other = (partitioned + 1) % 3;
     let status =

@@ -16,7 +16,7 @@ use crate::common::*;
 use crate::stored_values::*;
 
 /// Returns the files in `dir` that contain `text`, each with its offset.
-pub fn files_containing(dir: &Path, text: &str) -> Vec<(PathBuf, u64)> {
+pub(crate) fn files_containing(dir: &Path, text: &str) -> Vec<(PathBuf, u64)> {
     let locate = |file: PathBuf| {
         let at = fs::read(&file).ok()?.windows(text.len()).position(|window| window == text.as_bytes())?;
         Some((file, at as u64))
@@ -27,12 +27,12 @@ pub fn files_containing(dir: &Path, text: &str) -> Vec<(PathBuf, u64)> {
 }
 
 /// Damages one byte of `text`, wherever it is stored in `dir`. A replica can correct that without another copy.
-pub fn damage_one_byte(dir: &Path, text: &str) {
+pub(crate) fn damage_one_byte(dir: &Path, text: &str) {
     overwrite(dir, text, 1);
 }
 
 /// Damages eight bytes of `text`, wherever it is stored in `dir`. Only another copy can repair that.
-pub fn damage_beyond_correction(dir: &Path, text: &str) {
+pub(crate) fn damage_beyond_correction(dir: &Path, text: &str) {
     overwrite(dir, text, 8);
 }
 
@@ -44,7 +44,7 @@ fn overwrite(dir: &Path, text: &str, bytes: usize) {
 }
 
 /// Returns a transaction that puts the key "compared" if the comparison of `key`'s value with `operand` holds.
-pub fn put_if(key: &'static str, result: CompareResult, operand: &str) -> Command {
+pub(crate) fn put_if(key: &'static str, result: CompareResult, operand: &str) -> Command {
     let target = CompareTarget::Value(operand.to_owned().into());
     let put = PutRequest { key: "compared".into(), value: "v".into(), ..PutRequest::default() };
     let compare = vec![Compare { range: KeyRange::one(key), result, target }];
@@ -52,7 +52,7 @@ pub fn put_if(key: &'static str, result: CompareResult, operand: &str) -> Comman
 }
 
 /// Starts a replica that stops by itself, during or after the replay of its log. Returns the reason.
-pub async fn start_and_expect_failure(node: &mut Node) -> String {
+pub(crate) async fn start_and_expect_failure(node: &mut Node) -> String {
     let reason = match node.try_start().await {
         Ok(()) => {
             wait_for(node.handle.as_ref().unwrap(), |status| status.failed.is_some()).await.failed.unwrap()

@@ -15,7 +15,7 @@ const TRANSFER_PROTOCOL: u8 = 3;
 
 /// The network's traffic shaping, and counters of its traffic.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Shape {
+pub(crate) struct Shape {
     /// The inbound bandwidth of each connection, in bytes per second.
     pub rate: Option<usize>,
     /// Transfers break each time they have delivered this many bytes.
@@ -30,7 +30,7 @@ pub struct Shape {
 
 /// One replica's network. Clones share the [`Shape`].
 #[derive(Clone)]
-pub struct SlowNet(watch::Sender<Shape>);
+pub(crate) struct SlowNet(watch::Sender<Shape>);
 
 /// The side that opened a connection.
 enum OpenedBy {
@@ -39,21 +39,21 @@ enum OpenedBy {
 }
 
 impl SlowNet {
-    pub fn new(shape: Shape) -> Self {
+    pub(crate) fn new(shape: Shape) -> Self {
         Self(watch::Sender::new(shape))
     }
 
-    pub fn shape(&self) -> Shape {
+    pub(crate) fn shape(&self) -> Shape {
         *self.0.borrow()
     }
 
     /// Changes the shape, also for open connections.
-    pub fn reshape(&self, change: impl FnOnce(&mut Shape)) {
+    pub(crate) fn reshape(&self, change: impl FnOnce(&mut Shape)) {
         self.0.send_modify(change);
     }
 
     /// Waits until a transfer has been cut.
-    pub async fn wait_for_cut(&self) {
+    pub(crate) async fn wait_for_cut(&self) {
         self.0.subscribe().wait_for(|shape| shape.cuts > 0).await.unwrap();
     }
 

@@ -11,29 +11,29 @@ use crate::slow_net::{Shape, SlowNet};
 
 const VALUE_BYTES: usize = 4000;
 /// The number of large values, stored under the keys `big0`, `big1` and so on.
-pub const KEYS: usize = 100;
+pub(crate) const KEYS: usize = 100;
 const TOTAL_VALUE_BYTES: usize = KEYS * VALUE_BYTES;
 /// The value of the key `small`. It is short enough to be stored inline with its key.
-pub const SMALL: &str = "a value that stays in memory";
+pub(crate) const SMALL: &str = "a value that stays in memory";
 
 /// Enables frequent checkpoints and disables the value cache, so that every read of a large value goes to disk.
-pub fn values_on_disk(options: &mut RaftOptions) {
+pub(crate) fn values_on_disk(options: &mut RaftOptions) {
     small_log(options);
     options.checkpoints.kind = CheckpointKind::Disk;
     options.checkpoints.cache_bytes = 0;
 }
 
 /// Returns the value of the key `big{key}`: that number as four digits, repeated.
-pub fn big_value(key: usize) -> String {
+pub(crate) fn big_value(key: usize) -> String {
     format!("{key:04}").repeat(VALUE_BYTES / 4)
 }
 
-pub async fn wait_until(what: &str, holds: impl Fn() -> bool) {
+pub(crate) async fn wait_until(what: &str, holds: impl Fn() -> bool) {
     testkit::eventually_true(TIMEOUT * 2, what, holds).await;
 }
 
 /// Starts a cluster and writes [`KEYS`] large values. Returns once every replica has purged them from its log.
-pub async fn cluster_with_values(replicas: usize, adjust: impl Fn(&mut RaftOptions)) -> Cluster {
+pub(crate) async fn cluster_with_values(replicas: usize, adjust: impl Fn(&mut RaftOptions)) -> Cluster {
     let cluster = Cluster::start(replicas, adjust).await;
     wait_for_cluster_info(cluster.at(0)).await;
     write(cluster.at(0), "small", SMALL).await;
@@ -47,7 +47,7 @@ pub async fn cluster_with_values(replicas: usize, adjust: impl Fn(&mut RaftOptio
 }
 
 /// Returns the replica's value files, oldest first.
-pub fn value_files(cluster: &Cluster, replica: usize) -> Vec<PathBuf> {
+pub(crate) fn value_files(cluster: &Cluster, replica: usize) -> Vec<PathBuf> {
     let files =
         std::fs::read_dir(cluster.nodes[replica].path("tables")).unwrap().map(|file| file.unwrap().path());
     let mut files: Vec<_> = files
@@ -66,13 +66,13 @@ fn value_bytes(cluster: &Cluster, replica: usize) -> usize {
 }
 
 /// Loads all large values, after asserting that none of them is held in memory.
-pub fn load_all(handle: &RaftHandle) -> Result<meta_core::Found, meta_core::LoadError> {
+pub(crate) fn load_all(handle: &RaftHandle) -> Result<meta_core::Found, meta_core::LoadError> {
     let lookup = handle.core().read().lookup(&RangeRequest::prefix("big")).unwrap();
     assert_eq!(lookup.stored_bytes(), TOTAL_VALUE_BYTES as u64);
     lookup.load()
 }
 
-pub fn assert_values(handle: &RaftHandle) {
+pub(crate) fn assert_values(handle: &RaftHandle) {
     let found = load_all(handle).unwrap();
     for content in found.contents() {
         let key = std::str::from_utf8(&content.key["big".len()..]).unwrap().parse().unwrap();

@@ -139,7 +139,7 @@ async fn a_full_disk_rejects_puts_but_allows_restarts_reads_deletes_and_compacti
 }
 
 /// Returns the value of one series from the replica's `/metrics`.
-pub async fn gauge(replica: &Replica, series: &str) -> u64 {
+pub(crate) async fn gauge(replica: &Replica, series: &str) -> u64 {
     let text = http(replica.client_addr(), "/metrics").await.body;
     let value = text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
     value.unwrap_or_else(|| panic!("no {series} in {text}")).parse().unwrap()

@@ -10,18 +10,18 @@ use tokio::net::TcpStream;
 use crate::rig::{SingleReplica, within};
 
 #[derive(Debug, PartialEq)]
-pub struct HttpResponse<Body = String> {
+pub(crate) struct HttpResponse<Body = String> {
     pub status: u16,
     pub body: Body,
 }
 
 /// Sends `GET path`.
-pub async fn http(addr: SocketAddr, path: &str) -> HttpResponse {
+pub(crate) async fn http(addr: SocketAddr, path: &str) -> HttpResponse {
     http_with(addr, path, "").await
 }
 
 /// Like [`http`], with extra headers. Each line in `headers` must end with CRLF.
-pub async fn http_with(addr: SocketAddr, path: &str, headers: &str) -> HttpResponse {
+pub(crate) async fn http_with(addr: SocketAddr, path: &str, headers: &str) -> HttpResponse {
     let mut stream = TcpStream::connect(addr).await.unwrap();
     let request = format!(
         "GET {path} HTTP/1.1\r\nHost: localhost\r\nAccept: application/openmetrics-text\r\nConnection: close\r\n{headers}\r\n"

@@ -6,9 +6,9 @@ use tonic::{Request, Status};
 
 use crate::rig::within;
 
-pub const NO_HEADERS: &[(&str, &str)] = &[];
+pub(crate) const NO_HEADERS: &[(&str, &str)] = &[];
 
-pub const PROTOS: [&str; 5] = [
+pub(crate) const PROTOS: [&str; 5] = [
     include_str!("../../../meta-api/proto/auth.proto"),
     include_str!("../../../meta-api/proto/rpc.proto"),
     include_str!("../../../meta-api/proto/v3lock.proto"),
@@ -17,7 +17,7 @@ pub const PROTOS: [&str; 5] = [
 ];
 
 /// Returns the name and the path of every method.
-pub fn methods() -> Vec<(&'static str, String)> {
+pub(crate) fn methods() -> Vec<(&'static str, String)> {
     let mut methods = Vec::new();
     for proto in PROTOS {
         let package =
@@ -37,7 +37,7 @@ pub fn methods() -> Vec<(&'static str, String)> {
 
 /// Sends one message to a method of any kind and waits for the first response or the end of the call. The message
 /// `()` encodes as an empty message, which every method can decode.
-pub async fn call<M: prost::Message + 'static>(
+pub(crate) async fn call<M: prost::Message + 'static>(
     mut grpc: Grpc<Channel>,
     path: &str,
     message: M,

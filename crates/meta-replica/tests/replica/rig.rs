@@ -16,22 +16,22 @@ use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
 /// The limit on every wait. It is generous, so that a busy machine does not fail a test.
-pub const TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The empty `range_end`, with which a request applies to its key alone.
-pub const SINGLE_KEY: &str = "";
+pub(crate) const SINGLE_KEY: &str = "";
 
 /// The lease id that means "no lease".
-pub const NO_LEASE: i64 = 0;
+pub(crate) const NO_LEASE: i64 = 0;
 
 /// The lease id with which a grant lets the server or the client library choose an unused id.
-pub const ANY_LEASE_ID: i64 = 0;
+pub(crate) const ANY_LEASE_ID: i64 = 0;
 
 /// The lowest bcrypt cost, at which a hash takes milliseconds.
-pub const MIN_BCRYPT_COST: u32 = 4;
+pub(crate) const MIN_BCRYPT_COST: u32 = 4;
 
 /// Awaits `work`, and panics after [`TIMEOUT`]. `what` names the awaited result in the panic message.
-pub async fn within<T>(what: &str, work: impl Future<Output = T>) -> T {
+pub(crate) async fn within<T>(what: &str, work: impl Future<Output = T>) -> T {
     match tokio::time::timeout(TIMEOUT, work).await {
         Ok(done) => done,
         Err(_) => panic!("timed out after {TIMEOUT:?} waiting for {what}"),
@@ -39,7 +39,7 @@ pub async fn within<T>(what: &str, work: impl Future<Output = T>) -> T {
 }
 
 /// A single-member cluster, with clients that are connected to it.
-pub struct SingleReplica {
+pub(crate) struct SingleReplica {
     pub replica: Replica,
     pub dir: TempDir,
     pub kv: KvClient<Channel>,
@@ -47,11 +47,11 @@ pub struct SingleReplica {
 }
 
 impl SingleReplica {
-    pub async fn start() -> Self {
+    pub(crate) async fn start() -> Self {
         Self::start_with(|_| ()).await
     }
 
-    pub async fn start_with(change: impl FnOnce(&mut ReplicaOptions)) -> Self {
+    pub(crate) async fn start_with(change: impl FnOnce(&mut ReplicaOptions)) -> Self {
         let dir = TempDir::new().unwrap();
         let mut options = options(&dir);
         change(&mut options);
@@ -60,13 +60,13 @@ impl SingleReplica {
 
     /// Stops the replica without a graceful shutdown, as a kill would, and restarts it on its data directory with the
     /// default options.
-    pub async fn restart(self) -> Self {
+    pub(crate) async fn restart(self) -> Self {
         self.replica.abandon().await;
         Self::open(options(&self.dir), self.dir).await
     }
 
     /// Starts a replica and waits until it is ready.
-    pub async fn open(options: ReplicaOptions, dir: TempDir) -> Self {
+    pub(crate) async fn open(options: ReplicaOptions, dir: TempDir) -> Self {
         let replica =
             within("the replica to start", Replica::start(options, None, &Shutdown::new())).await.unwrap();
         within("a leader", replica.ready()).await;
@@ -74,17 +74,17 @@ impl SingleReplica {
         Self { replica, dir, kv: KvClient::new(channel.clone()), lease: LeaseClient::new(channel) }
     }
 
-    pub async fn channel(&self) -> Channel {
+    pub(crate) async fn channel(&self) -> Channel {
         channel(self.replica.client_addr()).await
     }
 
-    pub async fn put(&mut self, key: &str, value: &str) -> i64 {
+    pub(crate) async fn put(&mut self, key: &str, value: &str) -> i64 {
         put(&mut self.kv, key, value).await
     }
 }
 
 /// Returns the default options, with free ports and a data directory inside `dir`.
-pub fn options(dir: &TempDir) -> ReplicaOptions {
+pub(crate) fn options(dir: &TempDir) -> ReplicaOptions {
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
     ReplicaOptions {
         listen_client: any,
@@ -94,35 +94,35 @@ pub fn options(dir: &TempDir) -> ReplicaOptions {
     }
 }
 
-pub async fn channel(addr: SocketAddr) -> Channel {
+pub(crate) async fn channel(addr: SocketAddr) -> Channel {
     let endpoint = Channel::from_shared(format!("http://{addr}")).unwrap();
     within("a connection", endpoint.connect()).await.unwrap()
 }
 
 /// Writes a key and returns the revision of the write.
-pub async fn put(kv: &mut KvClient<Channel>, key: &str, value: &str) -> i64 {
+pub(crate) async fn put(kv: &mut KvClient<Channel>, key: &str, value: &str) -> i64 {
     let request =
         pb::PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() };
     within("a put", kv.put(request)).await.unwrap().into_inner().header.unwrap().revision
 }
 
-pub async fn get(kv: &mut KvClient<Channel>, key: &str) -> pb::RangeResponse {
+pub(crate) async fn get(kv: &mut KvClient<Channel>, key: &str) -> pb::RangeResponse {
     within("a get", kv.range(range(key, SINGLE_KEY))).await.unwrap().into_inner()
 }
 
-pub fn range(key: &str, end: &str) -> pb::RangeRequest {
+pub(crate) fn range(key: &str, end: &str) -> pb::RangeRequest {
     pb::RangeRequest { key: key.to_owned().into(), range_end: end.to_owned().into(), ..Default::default() }
 }
 
 /// Asserts that a call failed with this gRPC code and message.
 #[track_caller]
-pub fn assert_rejected<T: std::fmt::Debug>(result: Result<T, Status>, code: Code, text: &str) {
+pub(crate) fn assert_rejected<T: std::fmt::Debug>(result: Result<T, Status>, code: Code, text: &str) {
     let status = result.unwrap_err();
     assert_eq!((status.code(), status.message()), (code, text));
 }
 
 /// Three replicas of one cluster.
-pub struct ThreeReplicas {
+pub(crate) struct ThreeReplicas {
     /// `None` while a replica is stopped.
     pub replicas: Vec<Option<Replica>>,
     pub options: Vec<ReplicaOptions>,
@@ -130,12 +130,12 @@ pub struct ThreeReplicas {
 }
 
 impl ThreeReplicas {
-    pub async fn start() -> Self {
+    pub(crate) async fn start() -> Self {
         Self::start_with(|_, _| ()).await
     }
 
     /// Calls `change` with each replica's index and options before it starts the cluster.
-    pub async fn start_with(change: impl Fn(usize, &mut ReplicaOptions)) -> Self {
+    pub(crate) async fn start_with(change: impl Fn(usize, &mut ReplicaOptions)) -> Self {
         let dirs: Vec<_> = (0..3).map(|_| TempDir::new().unwrap()).collect();
         let ports = testkit::closed_ports(6);
         let (peer_ports, client_ports) = ports.split_at(3);
@@ -156,13 +156,13 @@ impl ThreeReplicas {
     }
 
     /// Starts all three replicas on their data directories.
-    pub async fn open(&mut self) {
+    pub(crate) async fn open(&mut self) {
         self.replicas = vec![None, None, None];
         self.reopen(&[0, 1, 2]).await;
     }
 
     /// Starts the replicas with these indexes on their data directories, and waits until they are ready.
-    pub async fn reopen(&mut self, indexes: &[usize]) {
+    pub(crate) async fn reopen(&mut self, indexes: &[usize]) {
         let starts = indexes.iter().map(|i| {
             let options = self.options[*i].clone();
             async move { Replica::start(options, None, &Shutdown::new()).await.unwrap() }
@@ -175,30 +175,30 @@ impl ThreeReplicas {
     }
 
     /// Returns replica `i`, which must be running.
-    pub fn replica(&self, i: usize) -> &Replica {
+    pub(crate) fn replica(&self, i: usize) -> &Replica {
         self.replicas[i].as_ref().unwrap()
     }
 
     /// Stops replica `i` without a graceful shutdown, as a kill would.
-    pub async fn kill(&mut self, i: usize) {
+    pub(crate) async fn kill(&mut self, i: usize) {
         self.replicas[i].take().unwrap().abandon().await;
     }
 
     /// Stops replica `i` gracefully.
-    pub async fn shut_down(&mut self, i: usize) {
+    pub(crate) async fn shut_down(&mut self, i: usize) {
         self.replicas[i].take().unwrap().shutdown().await;
     }
 
-    pub async fn channel(&self, i: usize) -> Channel {
+    pub(crate) async fn channel(&self, i: usize) -> Channel {
         channel(self.replica(i).client_addr()).await
     }
 
-    pub async fn kv(&self, i: usize) -> KvClient<Channel> {
+    pub(crate) async fn kv(&self, i: usize) -> KvClient<Channel> {
         KvClient::new(self.channel(i).await)
     }
 
     /// Returns the index of the leader.
-    pub fn leader(&self) -> usize {
+    pub(crate) fn leader(&self) -> usize {
         let leads =
             |replica: &Option<Replica>| replica.as_ref().is_some_and(|r| r.status().borrow().is_leader());
         self.replicas.iter().position(leads).expect("a leader")
@@ -206,13 +206,13 @@ impl ThreeReplicas {
 }
 
 /// A bidirectional `Watch` stream, which can carry several watches.
-pub struct WatchStream {
+pub(crate) struct WatchStream {
     requests: mpsc::UnboundedSender<pb::WatchRequest>,
     pub responses: Streaming<pb::WatchResponse>,
 }
 
 impl WatchStream {
-    pub async fn open(channel: Channel) -> Self {
+    pub(crate) async fn open(channel: Channel) -> Self {
         let (requests, receiver) = mpsc::unbounded_channel();
         let mut client = WatchClient::new(channel).max_decoding_message_size(64 << 20);
         let responses =
@@ -220,22 +220,22 @@ impl WatchStream {
         Self { requests, responses: responses.into_inner() }
     }
 
-    pub fn create(&self, create: pb::WatchCreateRequest) {
+    pub(crate) fn create(&self, create: pb::WatchCreateRequest) {
         use pb::watch_request::RequestUnion::CreateRequest;
         self.requests.send(pb::WatchRequest { request_union: Some(CreateRequest(create)) }).unwrap();
     }
 
-    pub async fn next(&mut self) -> pb::WatchResponse {
+    pub(crate) async fn next(&mut self) -> pb::WatchResponse {
         within("a watch response", self.responses.message()).await.unwrap().expect("an open stream")
     }
 
     /// Watches for future events. Waits for the confirmation, and returns the revision in its header.
-    pub async fn watch(&mut self, key: &str, end: &str) -> i64 {
+    pub(crate) async fn watch(&mut self, key: &str, end: &str) -> i64 {
         self.create_and_confirm(watch_create(key, end)).await
     }
 
     /// Like [`Self::watch`], but also replays the history from `start_revision` on.
-    pub async fn watch_from_revision(&mut self, start_revision: i64, key: &str, end: &str) -> i64 {
+    pub(crate) async fn watch_from_revision(&mut self, start_revision: i64, key: &str, end: &str) -> i64 {
         self.create_and_confirm(pb::WatchCreateRequest { start_revision, ..watch_create(key, end) }).await
     }
 
@@ -248,7 +248,7 @@ impl WatchStream {
 }
 
 /// Returns a request that watches the range from `key` to `end` for future events.
-pub fn watch_create(key: &str, end: &str) -> pb::WatchCreateRequest {
+pub(crate) fn watch_create(key: &str, end: &str) -> pb::WatchCreateRequest {
     pb::WatchCreateRequest {
         key: key.to_owned().into(),
         range_end: end.to_owned().into(),

@@ -5,7 +5,7 @@ use meta_api::pb::etcdserverpb::{
 };
 use meta_replica::Replica;
 
-pub async fn raise_alarm(replica: &Replica, alarm: AlarmType) {
+pub(crate) async fn raise_alarm(replica: &Replica, alarm: AlarmType) {
     let member_id = replica.status().borrow().member_id;
     let endpoint =
         tonic::transport::Endpoint::from_shared(format!("http://{}", replica.client_addr())).unwrap();

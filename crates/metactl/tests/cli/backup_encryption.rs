@@ -17,10 +17,10 @@ use crate::{
 };
 
 /// The public key of `testdata/backup-v2.key`.
-pub const RECIPIENT: &str = "age1nlp2cqu3lku3hnuqg8ntxaef482lz07qum033wyezr5j9dfxc90qxz5nt0";
+pub(crate) const RECIPIENT: &str = "age1nlp2cqu3lku3hnuqg8ntxaef482lz07qum033wyezr5j9dfxc90qxz5nt0";
 
 /// Returns the path of a file in `testdata`. `backup-v1` is a plain backup, and `backup-v2` is its encrypted copy.
-pub fn testdata(name: &str) -> PathBuf {
+pub(crate) fn testdata(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata").join(name)
 }
 

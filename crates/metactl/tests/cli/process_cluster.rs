@@ -10,7 +10,7 @@ use testkit::{Cluster, ClusterOptions, Ctl, eventually};
 use crate::exit;
 
 /// The longest wait for any condition.
-pub const TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Replaces Java. The job's first argument selects one of the behaviours of [`FakeJob`]. Creating the file
 /// `JOB_CREATED_FILE` signals that the job was created, which completes its run.
@@ -34,7 +34,7 @@ esac
 
 /// What a job does under the fake Java. Unless noted, it first signals its creation, which completes its run.
 #[derive(Clone, Copy)]
-pub enum FakeJob<'a> {
+pub(crate) enum FakeJob<'a> {
     /// Prints its arguments, and succeeds.
     Finishes,
     /// Prints "it broke" on stderr, and exits with code 3.
@@ -58,7 +58,7 @@ pub enum FakeJob<'a> {
 
 impl FakeJob<'_> {
     /// Returns the program arguments that select this behaviour in [`JAVA`].
-    pub fn args(self) -> Vec<String> {
+    pub(crate) fn args(self) -> Vec<String> {
         match self {
             Self::Finishes => vec!["finish".into()],
             Self::Fails => vec!["fail".into()],
@@ -75,28 +75,28 @@ impl FakeJob<'_> {
 }
 
 /// Builds the arguments of a `run submit` of a [`FakeJob`].
-pub struct Submission {
+pub(crate) struct Submission {
     trigger: String,
     flags: Vec<String>,
     program_args: Vec<String>,
 }
 
 impl Submission {
-    pub fn new(trigger: &str, job: FakeJob<'_>) -> Self {
+    pub(crate) fn new(trigger: &str, job: FakeJob<'_>) -> Self {
         Self { trigger: trigger.to_owned(), flags: Vec::new(), program_args: job.args() }
     }
 
-    pub fn flags(mut self, flags: &[&str]) -> Self {
+    pub(crate) fn flags(mut self, flags: &[&str]) -> Self {
         self.flags.extend(flags.iter().copied().map(str::to_owned));
         self
     }
 
-    pub fn program_arg(mut self, arg: &str) -> Self {
+    pub(crate) fn program_arg(mut self, arg: &str) -> Self {
         self.program_args.push(arg.to_owned());
         self
     }
 
-    pub fn words(&self) -> Vec<String> {
+    pub(crate) fn words(&self) -> Vec<String> {
         let jar = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/hello.jar");
         let mut words = Vec::from(["run", "submit", "--trigger-id", &self.trigger].map(str::to_owned));
         words.extend_from_slice(&self.flags);
@@ -107,19 +107,19 @@ impl Submission {
 }
 
 /// One replica, one dispatcher, and two nodes with four slots each.
-pub struct ProcessCluster {
+pub(crate) struct ProcessCluster {
     dir: tempfile::TempDir,
     pub processes: Cluster,
     pub ctl: Ctl,
 }
 
 impl ProcessCluster {
-    pub fn start() -> Self {
+    pub(crate) fn start() -> Self {
         Self::start_with(&[])
     }
 
     /// Starts the cluster with additional config settings.
-    pub fn start_with(settings: &[(&str, &str)]) -> Self {
+    pub(crate) fn start_with(settings: &[(&str, &str)]) -> Self {
         let dir = testkit::sandbox::writable_directory();
         let (replicas, dispatchers, nodes) = (1, 1, 2);
         let mut options = ClusterOptions::new(replicas, dispatchers, nodes)
@@ -141,40 +141,40 @@ impl ProcessCluster {
     }
 
     /// Returns a path in a directory that both the test and the jobs can write to.
-    pub fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
     /// The flags with which the administrator uses only a dispatcher.
-    pub fn via_dispatcher(&self) -> String {
+    pub(crate) fn via_dispatcher(&self) -> String {
         format!("{} --dispatcher {}", self.processes.credential_flags(), self.processes.dispatchers[0])
     }
 
-    pub fn run(&self, words: &[String]) -> Output {
+    pub(crate) fn run(&self, words: &[String]) -> Output {
         self.ctl.run(&words.iter().map(String::as_str).collect::<Vec<_>>())
     }
 
     /// Runs a command line, and asserts that it exits with `code` and prints `expected` on stdout or stderr.
     #[track_caller]
-    pub fn expect(&self, line: &str, code: i32, expected: &str) {
+    pub(crate) fn expect(&self, line: &str, code: i32, expected: &str) {
         assert_exit(line, &self.run(&words(line)), code, expected);
     }
 
     /// Runs a command line, and asserts that it succeeds.
     #[track_caller]
-    pub fn succeeds(&self, line: &str) {
+    pub(crate) fn succeeds(&self, line: &str) {
         self.expect(line, exit::OK, "");
     }
 
     /// Submits a run, and asserts that the command exits with `code` and prints `expected` on stdout or stderr.
     #[track_caller]
-    pub fn expect_submit(&self, submission: &Submission, code: i32, expected: &str) {
+    pub(crate) fn expect_submit(&self, submission: &Submission, code: i32, expected: &str) {
         let words = submission.words();
         assert_exit(&words.join(" "), &self.run(&words), code, expected);
     }
 
     /// Starts `metactl` with stdout and stderr on pipes.
-    pub fn spawn(&self, words: &[String]) -> Child {
+    pub(crate) fn spawn(&self, words: &[String]) -> Child {
         // The limit ends a read from the child's pipes if the expected output never comes.
         let mut command = Command::new("timeout");
         command.args(["120", env!("CARGO_BIN_EXE_metactl")]);
@@ -183,11 +183,11 @@ impl ProcessCluster {
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
     }
 
-    pub fn status(&self, trigger: &str) -> Value {
+    pub(crate) fn status(&self, trigger: &str) -> Value {
         self.ctl.json(&["run", "status", trigger])
     }
 
-    pub fn wait_until_run_completes(&self, trigger: &str) {
+    pub(crate) fn wait_until_run_completes(&self, trigger: &str) {
         eventually(TIMEOUT, "the run completes", || {
             let status = self.status(trigger);
             if status["status"] == "COMPLETED" { Ok(()) } else { Err(status.to_string()) }
@@ -195,7 +195,7 @@ impl ProcessCluster {
     }
 
     /// Waits until the run's job is in `state`, and returns the job id.
-    pub fn wait_for_job_state(&self, trigger: &str, state: &str) -> String {
+    pub(crate) fn wait_for_job_state(&self, trigger: &str, state: &str) -> String {
         eventually(TIMEOUT, state, || {
             let words: Vec<_> = ["-o", "json", "run", "status", trigger].map(str::to_owned).into();
             let status: Value = serde_json::from_slice(&self.run(&words).stdout).unwrap_or_default();
@@ -207,7 +207,7 @@ impl ProcessCluster {
 
 /// Asserts that a command exited with `code` and printed `expected` on stdout or stderr.
 #[track_caller]
-pub fn assert_exit(what: &str, output: &Output, code: i32, expected: &str) {
+pub(crate) fn assert_exit(what: &str, output: &Output, code: i32, expected: &str) {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let (out, err) = (text(&output.stdout), text(&output.stderr));
     assert_eq!(output.status.code(), Some(code), "{what}: {out}{err}");
@@ -215,19 +215,19 @@ pub fn assert_exit(what: &str, output: &Output, code: i32, expected: &str) {
 }
 
 /// Splits a command line at its spaces.
-pub fn words(line: &str) -> Vec<String> {
+pub(crate) fn words(line: &str) -> Vec<String> {
     line.split(' ').map(str::to_owned).collect()
 }
 
 /// Reads one line, including its line break.
-pub fn read_line(from: &mut impl std::io::BufRead) -> String {
+pub(crate) fn read_line(from: &mut impl std::io::BufRead) -> String {
     let mut line = String::new();
     from.read_line(&mut line).unwrap();
     line
 }
 
 /// Writes a file atomically, so that a job that waits for it never reads a part.
-pub fn write_atomically(file: &Path, text: &str) {
+pub(crate) fn write_atomically(file: &Path, text: &str) {
     let part = file.with_extension("part");
     std::fs::write(&part, text).unwrap();
     std::fs::rename(part, file).unwrap();

@@ -15,13 +15,13 @@ use rustix::io::{FdFlags, fcntl_setfd};
 use crate::test_cluster::TIMEOUT;
 
 /// The size of a terminal, in characters.
-pub struct Size {
+pub(crate) struct Size {
     pub columns: u16,
     pub rows: u16,
 }
 
 /// A running `metactl`. Dropping it kills the process.
-pub struct Session {
+pub(crate) struct Session {
     child: Child,
     chunks: mpsc::Receiver<Vec<u8>>,
     printed: Vec<u8>,
@@ -29,7 +29,7 @@ pub struct Session {
 
 impl Session {
     /// Starts a command line on a terminal of that size. Leading `NAME=VALUE` words are variables.
-    pub fn on_terminal(line: &str, Size { columns, rows }: Size) -> Self {
+    pub(crate) fn on_terminal(line: &str, Size { columns, rows }: Size) -> Self {
         let size = libc::winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
         let (mut controller, mut terminal) = (0, 0);
         // SAFETY: the pointers are valid or null, and on success nothing else owns the two descriptors.
@@ -44,7 +44,7 @@ impl Session {
     }
 
     /// Starts a command line with stdout and stderr on one pipe.
-    pub fn on_pipe(line: &str) -> Self {
+    pub(crate) fn on_pipe(line: &str) -> Self {
         let (reader, writer) = std::io::pipe().unwrap();
         Self::start(line, writer.into(), reader)
     }
@@ -69,7 +69,7 @@ impl Session {
 
     /// Returns the output so far, once `is_complete` accepts it.
     #[track_caller]
-    pub fn until(&mut self, is_complete: impl Fn(&str) -> bool) -> String {
+    pub(crate) fn until(&mut self, is_complete: impl Fn(&str) -> bool) -> String {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let text = String::from_utf8_lossy(&self.printed).replace("\r\n", "\n");
@@ -83,7 +83,7 @@ impl Session {
 
     /// Returns the output so far, once it has a complete line that contains `text`.
     #[track_caller]
-    pub fn until_line_with(&mut self, text: &str) -> String {
+    pub(crate) fn until_line_with(&mut self, text: &str) -> String {
         self.until(|printed| printed.split_once(text).is_some_and(|(_, rest)| rest.contains('\n')))
     }
 }

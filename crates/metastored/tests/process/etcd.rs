@@ -6,7 +6,7 @@ mod conventions;
 mod discovery;
 mod http;
 mod log_rotation;
-pub mod member;
+pub(crate) mod member;
 mod metrics;
 mod rejected_flags;
 mod restore;

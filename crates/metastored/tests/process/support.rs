@@ -14,15 +14,15 @@ use tempfile::TempDir;
 use testkit::{OwnFaults, Signal, eventually, own_faults::logs_in, send_signal};
 
 /// The limit on every wait. It is generous, so that a busy machine does not fail a test.
-pub const TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The exit code of a failure at run time.
-pub const EXIT_FAILURE: i32 = 1;
+pub(crate) const EXIT_FAILURE: i32 = 1;
 /// The exit code for an invalid command line or configuration.
-pub const EXIT_USAGE: i32 = 2;
+pub(crate) const EXIT_USAGE: i32 = 2;
 
 /// Returns a command for the binary, without the environment variables that could configure it.
-pub fn metastored(args: &[&str]) -> Command {
+pub(crate) fn metastored(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_metastored"));
     let is_setting =
         |name: &str| ["METASTORED_", "ETCD_", "NOTIFY_SOCKET"].iter().any(|prefix| name.starts_with(prefix));
@@ -34,15 +34,15 @@ pub fn metastored(args: &[&str]) -> Command {
 }
 
 /// Runs the binary with arguments that make it exit by itself, and returns its output.
-pub fn run(args: &[&str]) -> Output {
+pub(crate) fn run(args: &[&str]) -> Output {
     metastored(args).stdin(Stdio::null()).output().unwrap()
 }
 
 /// The output of a process. A thread reads it to its end, so that a wait for a line can time out.
-pub struct Lines(Receiver<String>);
+pub(crate) struct Lines(Receiver<String>);
 
 impl Lines {
-    pub fn of(pipe: impl Read + Send + 'static) -> Self {
+    pub(crate) fn of(pipe: impl Read + Send + 'static) -> Self {
         let (sender, lines) = channel();
         std::thread::spawn(move || {
             BufReader::new(pipe).lines().map_while(Result::ok).for_each(|line| drop(sender.send(line)));
@@ -52,7 +52,7 @@ impl Lines {
 
     /// Returns the next lines, until the output ends or [`TIMEOUT`] has passed. The limit applies to all lines
     /// together, because a process that is stuck may keep logging.
-    pub fn following(&self) -> impl Iterator<Item = String> {
+    pub(crate) fn following(&self) -> impl Iterator<Item = String> {
         let deadline = Instant::now() + TIMEOUT;
         std::iter::from_fn(move || {
             let remaining = deadline.checked_duration_since(Instant::now())?;
@@ -62,14 +62,14 @@ impl Lines {
 }
 
 /// Waits for the line that a process prints when it is ready. Returns `None` if the process exits first or times out.
-pub fn ready_line(stdout: ChildStdout) -> Option<String> {
+pub(crate) fn ready_line(stdout: ChildStdout) -> Option<String> {
     Lines::of(stdout).following().find(|line| line.starts_with("ready "))
 }
 
 /// A standalone process on free ports. On drop, the process is killed and its log is checked for internal errors.
 ///
 /// The process is not secured, because `standalone` is meant for loopback use and rejects `security.enable`.
-pub struct Standalone {
+pub(crate) struct Standalone {
     child: Child,
     logs: TempDir,
     pub faults: OwnFaults,
@@ -81,12 +81,12 @@ pub struct Standalone {
 
 impl Standalone {
     /// Starts the process and waits for its ready line.
-    pub fn start(data_dir: &Path) -> Self {
+    pub(crate) fn start(data_dir: &Path) -> Self {
         Self::start_with(data_dir, &[])
     }
 
     /// Like [`Self::start`], with further settings as `KEY=VALUE`.
-    pub fn start_with(data_dir: &Path, settings: &[&str]) -> Self {
+    pub(crate) fn start_with(data_dir: &Path, settings: &[&str]) -> Self {
         let set = format!("data-dir={}", data_dir.display());
         let mut command = metastored(&["standalone", "--ports", "free", "--set", &set]);
         command.args(settings.iter().flat_map(|setting| ["--set", setting]));
@@ -107,18 +107,18 @@ impl Standalone {
     }
 
     /// Returns what the process has logged.
-    pub fn log(&self) -> String {
+    pub(crate) fn log(&self) -> String {
         logs_in(self.logs.path()).into_values().collect()
     }
 
     /// Sends SIGTERM and returns the exit status.
-    pub fn stop(&mut self) -> ExitStatus {
+    pub(crate) fn stop(&mut self) -> ExitStatus {
         terminate(&mut self.child)
     }
 }
 
 /// Sends SIGTERM, waits for the process to exit, and returns its exit status.
-pub fn terminate(child: &mut Child) -> ExitStatus {
+pub(crate) fn terminate(child: &mut Child) -> ExitStatus {
     send_signal(child.id(), Signal::TERM);
     eventually(TIMEOUT, "the exit after SIGTERM", || {
         child.try_wait().unwrap().ok_or("still running".to_owned())
@@ -134,18 +134,18 @@ impl Drop for Standalone {
 }
 
 #[derive(Debug, PartialEq)]
-pub struct HttpResponse<Body = String> {
+pub(crate) struct HttpResponse<Body = String> {
     pub status: u16,
     pub body: Body,
 }
 
-pub fn get(address: &str, path: &str) -> HttpResponse {
+pub(crate) fn get(address: &str, path: &str) -> HttpResponse {
     let (head, body) = http_request(address, "GET", path, "application/openmetrics-text");
     HttpResponse { status: head.split(' ').nth(1).unwrap().parse().unwrap(), body }
 }
 
 /// Sends an HTTP request and returns the head and the body of the response.
-pub fn http_request(address: &str, method: &str, path: &str, accept: &str) -> (String, String) {
+pub(crate) fn http_request(address: &str, method: &str, path: &str, accept: &str) -> (String, String) {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     write!(stream, "{method} {path} HTTP/1.0\r\nHost: {address}\r\nAccept: {accept}\r\n\r\n").unwrap();
@@ -156,7 +156,7 @@ pub fn http_request(address: &str, method: &str, path: &str, accept: &str) -> (S
 }
 
 /// Repeats a GET until it returns 200, and returns the body. Panics after [`TIMEOUT`].
-pub fn wait_until_ok(address: &str, path: &str) -> String {
+pub(crate) fn wait_until_ok(address: &str, path: &str) -> String {
     eventually(TIMEOUT, path, || match get(address, path) {
         HttpResponse { status: 200, body } => Ok(body),
         HttpResponse { status, body } => Err(format!("{status} {body}")),
@@ -165,7 +165,7 @@ pub fn wait_until_ok(address: &str, path: &str) -> String {
 
 /// Runs the named test again in a child process with its own mount and network namespaces. Returns true only in that
 /// child, which then runs the body of the test. Skips the test if the system does not allow namespaces.
-pub fn in_own_namespaces(test: &str) -> bool {
+pub(crate) fn in_own_namespaces(test: &str) -> bool {
     // Root needs no user namespace, so it repeats `--mount` as a placeholder.
     let user = if rustix::process::geteuid().is_root() { "--mount" } else { "--map-root-user" };
     let unshare = ["unshare", user, "--mount", "--net", "sh", "-c", "ip link set lo up && exec \"$@\"", "sh"];
@@ -175,6 +175,6 @@ pub fn in_own_namespaces(test: &str) -> bool {
 }
 
 /// Runs `mount`. Only for tests in their own namespaces.
-pub fn mount(args: &[&str], at: &Path) {
+pub(crate) fn mount(args: &[&str], at: &Path) {
     assert!(Command::new("mount").args(args).arg(at).status().unwrap().success());
 }

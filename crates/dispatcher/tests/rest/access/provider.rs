@@ -14,11 +14,11 @@ use serde_json::{Value, json};
 use testkit::pki::TestPki;
 use tokio_util::sync::CancellationToken;
 
-pub const CLIENT: &str = "metastore";
+pub(crate) const CLIENT: &str = "metastore";
 
 /// The provider's responses, which a test can change.
 #[derive(Default)]
-pub struct Published {
+pub(crate) struct Published {
     pub keys: Vec<Value>,
     /// The ID token that the token endpoint returns.
     pub id_token: String,
@@ -31,12 +31,12 @@ pub struct Published {
 }
 
 #[derive(Clone, Copy)]
-pub enum SecretLocation {
+pub(crate) enum SecretLocation {
     AuthorizationHeader,
     Body,
 }
 
-pub struct Provider {
+pub(crate) struct Provider {
     pub url: String,
     pub published: Arc<Mutex<Published>>,
     key: (String, EncodingKey),
@@ -44,17 +44,17 @@ pub struct Provider {
 }
 
 /// Returns a new key with this id.
-pub fn new_key(id: &str) -> (String, EncodingKey) {
+pub(crate) fn new_key(id: &str) -> (String, EncodingKey) {
     let pki = TestPki::new();
     (id.to_owned(), EncodingKey::from_ec_pem(&std::fs::read(pki.issue(id, None).key).unwrap()).unwrap())
 }
 
-pub fn sign((id, key): &(String, EncodingKey), claims: &Value) -> String {
+pub(crate) fn sign((id, key): &(String, EncodingKey), claims: &Value) -> String {
     encode(&Header { kid: Some(id.clone()), ..Header::new(Algorithm::ES256) }, claims, key).unwrap()
 }
 
 impl Provider {
-    pub async fn start() -> Self {
+    pub(crate) async fn start() -> Self {
         let listener = tokio::net::TcpListener::bind((testkit::own_address(), 0)).await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let metadata = json!({
@@ -120,7 +120,7 @@ impl Provider {
     }
 
     /// Replaces the signing key. The published key set also contains a key of an unknown type, which clients must skip.
-    pub fn rotate(&mut self, id: &str) {
+    pub(crate) fn rotate(&mut self, id: &str) {
         self.key = new_key(id);
         let (_, signing_key) = &self.key;
         let mut key = json!(Jwk::from_encoding_key(signing_key, Algorithm::ES256).unwrap());
@@ -129,7 +129,7 @@ impl Provider {
     }
 
     /// Returns valid claims of carol (subject 42, group `dev`), overridden by `changes`. A null removes the claim.
-    pub fn claims(&self, changes: &Value) -> Value {
+    pub(crate) fn claims(&self, changes: &Value) -> Value {
         let mut claims = json!({
             "iss": self.url, "aud": CLIENT, "sub": "42", "exp": get_current_timestamp() + 300,
             "email": "Carol@example.com", "groups": ["dev"],
@@ -141,11 +141,11 @@ impl Provider {
     }
 
     /// Returns a signed ID token with the claims of [`Self::claims`].
-    pub fn token(&self, changes: &Value) -> String {
+    pub(crate) fn token(&self, changes: &Value) -> String {
         sign(&self.key, &self.claims(changes))
     }
 
-    pub fn stop(&self) {
+    pub(crate) fn stop(&self) {
         self.stop.cancel();
     }
 }

@@ -30,20 +30,20 @@ use crate::support::http::{Part, send_request};
 use crate::support::{TestResponse, WAIT_TIMEOUT, disable_node, hello_jar, key_file, multipart};
 
 /// The job that the mock accepts with `POST /jobs`.
-pub const SUBMITTED_JOB: &str = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
+pub(crate) const SUBMITTED_JOB: &str = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
 /// A job that exists on the mock, but was not submitted through a dispatcher.
-pub const FOREIGN_JOB: &str = "ffffffffffffffffffffffffffffffff";
+pub(crate) const FOREIGN_JOB: &str = "ffffffffffffffffffffffffffffffff";
 
 /// The user of a request without a token.
-pub const ANONYMOUS: &str = "";
+pub(crate) const ANONYMOUS: &str = "";
 /// A parallelism that fits on no node, so that a run keeps waiting.
-pub const TOO_MANY_SLOTS: u32 = 99;
+pub(crate) const TOO_MANY_SLOTS: u32 = 99;
 
 /// The method and path of each request that reached Flink, with ` AUTHORIZED` if it had a credential.
-pub type Forwarded = Arc<Mutex<Vec<String>>>;
+pub(crate) type Forwarded = Arc<Mutex<Vec<String>>>;
 
 /// A secured cluster. Requests go to its first dispatcher.
-pub struct SecuredCluster {
+pub(crate) struct SecuredCluster {
     pub kv: MemKv,
     pub pki: TestPki,
     pub dispatchers: Vec<Dispatcher>,
@@ -58,7 +58,7 @@ pub struct SecuredCluster {
 
 impl SecuredCluster {
     /// Creates the cluster without a dispatcher. The users are `viewer`, `admin`, and the submitters `alice` and `bob`.
-    pub async fn without_dispatchers() -> Self {
+    pub(crate) async fn without_dispatchers() -> Self {
         let forwarded = Forwarded::default();
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let flink = listener.local_addr().unwrap().to_string();
@@ -86,24 +86,24 @@ impl SecuredCluster {
     }
 
     /// Starts a cluster with one dispatcher, which also hosts a node and so can store packages.
-    pub async fn start() -> Self {
+    pub(crate) async fn start() -> Self {
         let mut cluster = Self::without_dispatchers().await;
         cluster.add_dispatcher_with(Arc::new(cluster.kv.clone()), enable_node).await;
         cluster
     }
 
     /// Returns a new client of the store, into which a test can inject faults.
-    pub fn faulty_store(&self) -> Arc<Faulty> {
+    pub(crate) fn faulty_store(&self) -> Arc<Faulty> {
         Arc::new(Faulty::new(self.kv.clone(), []))
     }
 
     /// Adds a dispatcher that runs no node.
-    pub async fn add_dispatcher(&mut self, kv: Arc<dyn Kv>) {
+    pub(crate) async fn add_dispatcher(&mut self, kv: Arc<dyn Kv>) {
         self.add_dispatcher_with(kv, |_| ()).await;
     }
 
     /// Adds a dispatcher whose options `change` has modified. It runs no node, unless `change` calls [`enable_node`].
-    pub async fn add_dispatcher_with(
+    pub(crate) async fn add_dispatcher_with(
         &mut self,
         kv: Arc<dyn Kv>,
         change: impl FnOnce(&mut DispatcherOptions),
@@ -143,7 +143,12 @@ impl SecuredCluster {
         self.dispatchers.push(dispatcher);
     }
 
-    pub async fn create_token(&self, name: &str, role: UserRole, expires_at_ms: Option<u64>) -> String {
+    pub(crate) async fn create_token(
+        &self,
+        name: &str,
+        role: UserRole,
+        expires_at_ms: Option<u64>,
+    ) -> String {
         let now_ms = 1;
         let mut request = NewToken::new(Secret::from_random(rand::random()), name, role, now_ms);
         request.expires_at_ms = expires_at_ms;
@@ -152,17 +157,17 @@ impl SecuredCluster {
         request.secret.expose().to_owned()
     }
 
-    pub async fn revoke(&self, name: &str) {
+    pub(crate) async fn revoke(&self, name: &str) {
         commit(&self.kv, &tokens::scope_of(name), |view| tokens::revoke(view, name, None)).await.unwrap();
     }
 
-    pub fn token(&self, user: &str) -> &str {
+    pub(crate) fn token(&self, user: &str) -> &str {
         &self.tokens[user]
     }
 
     /// Builds a request from `line`, which is `METHOD PATH`. `user` is a user's name, a token, or [`ANONYMOUS`].
     /// `USER/TEAM` sends the request on behalf of a team.
-    pub fn request(&self, user: &str, line: &str) -> http::request::Builder {
+    pub(crate) fn request(&self, user: &str, line: &str) -> http::request::Builder {
         let (method, path) = line.split_once(' ').unwrap();
         let (user, team) = user.split_once('/').map_or((user, None), |(user, team)| (user, Some(team)));
         let mut request = Request::builder().method(method).uri(path);
@@ -176,7 +181,7 @@ impl SecuredCluster {
     }
 
     /// Returns the connection of a client that has presented a certificate.
-    pub fn peer_with(&self, name: &str, role: Option<Role>) -> Peer {
+    pub(crate) fn peer_with(&self, name: &str, role: Option<Role>) -> Peer {
         let pem = std::fs::read(self.pki.issue(name, role).cert).unwrap();
         Peer {
             is_tls: true,
@@ -185,7 +190,7 @@ impl SecuredCluster {
         }
     }
 
-    pub async fn send(&self, request: http::request::Builder, body: impl Into<Body>) -> TestResponse {
+    pub(crate) async fn send(&self, request: http::request::Builder, body: impl Into<Body>) -> TestResponse {
         let response = send_request(&self.dispatchers[0].service, request.body(body.into()).unwrap()).await;
         // A rejected request never yields. A long series of them would starve the dispatcher's probe of the store, and
         // the dispatcher would assume an outage.
@@ -194,26 +199,26 @@ impl SecuredCluster {
     }
 
     /// Sends `METHOD PATH` without a body.
-    pub async fn call(&self, user: &str, line: &str) -> TestResponse {
+    pub(crate) async fn call(&self, user: &str, line: &str) -> TestResponse {
         self.send(self.request(user, line), ()).await
     }
 
-    pub async fn send_file(&self, user: &str, line: &str, name: &str, bytes: &[u8]) -> TestResponse {
+    pub(crate) async fn send_file(&self, user: &str, line: &str, name: &str, bytes: &[u8]) -> TestResponse {
         let (content_type, body) = multipart(&[Part::file("jarfile", name, bytes)]);
         self.send(self.request(user, line).header("content-type", content_type), body).await
     }
 
-    pub async fn send_json(&self, user: &str, line: &str, body: &Value) -> TestResponse {
+    pub(crate) async fn send_json(&self, user: &str, line: &str, body: &Value) -> TestResponse {
         self.send(self.request(user, line).header("content-type", "application/json"), body.to_string()).await
     }
 
     /// Creates a team whose objects only its members and admins can read. `members` are `NAME=ROLE`.
-    pub async fn create_private_team(&self, name: &str, members: &[&str]) {
+    pub(crate) async fn create_private_team(&self, name: &str, members: &[&str]) {
         self.create_team(name, true, members).await;
     }
 
     /// Creates a team whose objects every viewer can read. `members` are `NAME=ROLE`.
-    pub async fn create_public_team(&self, name: &str, members: &[&str]) {
+    pub(crate) async fn create_public_team(&self, name: &str, members: &[&str]) {
         self.create_team(name, false, members).await;
     }
 
@@ -227,7 +232,7 @@ impl SecuredCluster {
     }
 
     /// Uploads a JAR and returns its id.
-    pub async fn upload(&self, user: &str) -> String {
+    pub(crate) async fn upload(&self, user: &str) -> String {
         let response = self.send_file(user, "POST /jars/upload", "hello.jar", &hello_jar()).await;
         assert_eq!(response.status, 200, "{}", response.text);
         response.json["filename"].as_str().unwrap().rsplit('/').next().unwrap().to_owned()
@@ -235,7 +240,7 @@ impl SecuredCluster {
 
     /// Submits a run that stays in progress, because no node has enough slots. `fields` are added to the request.
     /// Its arguments and its setting `db.password` contain the password `sesame`.
-    pub async fn submit(&self, user: &str, trigger: &str, jar: &str, fields: Value) -> TestResponse {
+    pub(crate) async fn submit(&self, user: &str, trigger: &str, jar: &str, fields: Value) -> TestResponse {
         let mut body = json!({
             "triggerId": trigger, "jarId": jar, "parallelism": TOO_MANY_SLOTS, "programArgsList": ["--password", "sesame"],
             "flinkConfiguration": { "engine": "process", "db.password": "sesame" },
@@ -245,14 +250,14 @@ impl SecuredCluster {
     }
 
     /// Writes a record directly to the store.
-    pub async fn put(&self, key: &str, record: &Value) {
+    pub(crate) async fn put(&self, key: &str, record: &Value) {
         let (key, value) = (key.to_owned().into(), record.to_string().into());
         self.kv.put(PutRequest { key, value, ..PutRequest::default() }).await.unwrap();
     }
 
     /// Simulates a restore: restarts on a new store with the snapshot's records, except leased ones such as registrations
     /// and sessions. The tests of the start scripts check that a real restore drops those too.
-    pub async fn restore(&mut self, backup: &Snapshot) {
+    pub(crate) async fn restore(&mut self, backup: &Snapshot) {
         std::mem::replace(&mut self.shutdown, Shutdown::new()).finish(WAIT_TIMEOUT).await;
         self.dispatchers.clear();
         self.kv = MemKv::new();
@@ -264,34 +269,34 @@ impl SecuredCluster {
         self.add_dispatcher_with(Arc::new(self.kv.clone()), allow_any_auth_failures).await;
     }
 
-    pub async fn stop(self) {
+    pub(crate) async fn stop(self) {
         self.shutdown.finish(WAIT_TIMEOUT).await;
     }
 }
 
 /// Makes a dispatcher also run a node, which can store packages.
-pub fn enable_node(options: &mut DispatcherOptions) {
+pub(crate) fn enable_node(options: &mut DispatcherOptions) {
     options.single_enable = false;
 }
 
 /// Turns off the limit on failed authentications.
-pub fn allow_any_auth_failures(options: &mut DispatcherOptions) {
+pub(crate) fn allow_any_auth_failures(options: &mut DispatcherOptions) {
     options.auth_max_failures = 0;
 }
 
 #[track_caller]
-pub fn assert_ok(response: &TestResponse) {
+pub(crate) fn assert_ok(response: &TestResponse) {
     assert_status(response, 200);
 }
 
 #[track_caller]
-pub fn assert_status(response: &TestResponse, status: u16) {
+pub(crate) fn assert_status(response: &TestResponse, status: u16) {
     assert_eq!(response.status, status, "{}", response.text);
 }
 
 /// Asserts a status, and that the body contains `text`.
 #[track_caller]
-pub fn assert_response(response: &TestResponse, status: u16, text: &str) {
+pub(crate) fn assert_response(response: &TestResponse, status: u16, text: &str) {
     assert!(
         response.status == status && response.text.contains(text),
         "{}: {}",

@@ -22,10 +22,10 @@ use super::teams::record;
 use crate::support::{TestResponse, WAIT_TIMEOUT};
 
 /// The digits `aaaaaa` are the start of the id of the job that wrote the savepoint, [`ALICES_JOB`].
-pub const SAVEPOINT: &str = "savepoints/savepoint-aaaaaa-0123456789ab";
+pub(crate) const SAVEPOINT: &str = "savepoints/savepoint-aaaaaa-0123456789ab";
 /// A job that has no record any more, but has left state.
-pub const EXPIRED_JOB: &str = "eeeeeeeeeeeeeeeeeeeeeeeeeeeeeeee";
-pub const ALICES_JOB: &str = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
+pub(crate) const EXPIRED_JOB: &str = "eeeeeeeeeeeeeeeeeeeeeeeeeeeeeeee";
+pub(crate) const ALICES_JOB: &str = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
 
 /// Mocks a node's check of a start path. `/state` is the state directory, and every job can read `/shared`. The path
 /// `A+B` stands for a savepoint `A` that references files in `B`. A path that contains `gone` does not exist.
@@ -66,7 +66,7 @@ async fn list() -> Json<Value> {
 impl SecuredCluster {
     /// Adds a node that only responds to state checks, which a submitter needs to choose an application's job id. The
     /// node accepts no jobs and no packages, so applications stay waiting.
-    pub async fn add_state_checker(&self) {
+    pub(crate) async fn add_state_checker(&self) {
         self.add_flink_node(|node| {
             node.stopping = true;
             node.set_disk_problem(Some("full"));
@@ -116,7 +116,7 @@ impl SecuredCluster {
 }
 
 /// A secured cluster with the mock node and an uploaded JAR.
-pub struct StateFixture {
+pub(crate) struct StateFixture {
     pub secured: SecuredCluster,
     pub jar: String,
 }
@@ -124,7 +124,7 @@ pub struct StateFixture {
 impl StateFixture {
     /// Starts a cluster in which alice has a run, and her private team `pay` has the deployment `pay`. Alice and bob are
     /// in the team `ads`.
-    pub async fn start() -> Self {
+    pub(crate) async fn start() -> Self {
         let secured = SecuredCluster::start().await;
         secured.create_private_team("pay", &["alice=submitter"]).await;
         secured.create_public_team("ads", &["alice=submitter", "bob=submitter"]).await;
@@ -144,17 +144,17 @@ impl StateFixture {
     }
 
     /// Returns the request for an application run with these fields.
-    pub fn run(&self, mut fields: Value) -> Value {
+    pub(crate) fn run(&self, mut fields: Value) -> Value {
         fields["jarId"] = self.jar.clone().into();
         fields["mode"] = "application".into();
         fields
     }
 
-    pub async fn submit(&self, user: &str, fields: Value) -> TestResponse {
+    pub(crate) async fn submit(&self, user: &str, fields: Value) -> TestResponse {
         self.secured.send_json(user, "POST /run-async", &self.run(fields)).await
     }
 
-    pub async fn apply(&self, user: &str, name: &str, fields: Value) -> TestResponse {
+    pub(crate) async fn apply(&self, user: &str, name: &str, fields: Value) -> TestResponse {
         self.secured
             .send_json(user, &format!("PUT /deployments/{name}"), &json!({ "run": self.run(fields) }))
             .await

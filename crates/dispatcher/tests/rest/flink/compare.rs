@@ -10,7 +10,7 @@ const ENUM_FIELDS: [&str; 7] =
 
 /// Describes the first difference between `ours` and `theirs`, if any. `other` is the other Flink version's response to
 /// the same request: `ours` may also have a field that only `other` has. The fields in `ignored` are not compared.
-pub fn difference(ours: &Value, theirs: &Value, other: &Value, ignored: &[&str]) -> Option<String> {
+pub(crate) fn difference(ours: &Value, theirs: &Value, other: &Value, ignored: &[&str]) -> Option<String> {
     match (ours["errors"].as_array(), theirs["errors"].as_array()) {
         (Some(ours), Some(theirs)) => {
             let (ours, theirs) = (errors(ours), errors(theirs));

@@ -85,17 +85,17 @@ const FIELDS: &[(&str, &[&str], &str)] = &[
 const MESSAGES: &[(&str, &str)] = &[("run_not_a_jar", "the missing entry class is named, not the archive")];
 
 /// Returns the status that the dispatcher must return instead of the recorded one, if it differs.
-pub fn status_of(case: &Case) -> Option<u16> {
+pub(crate) fn status_of(case: &Case) -> Option<u16> {
     STATUS.iter().find(|(name, ..)| *name == case.name).map(|(_, status, _)| *status)
 }
 
 /// Returns the fields of this case that are not compared.
-pub fn ignored_fields(case: &Case) -> &'static [&'static str] {
+pub(crate) fn ignored_fields(case: &Case) -> &'static [&'static str] {
     FIELDS.iter().find(|(name, ..)| *name == case.name).map_or(&[], |(_, fields, _)| *fields)
 }
 
 /// Returns whether the error message of this case may differ from Flink's.
-pub fn has_other_message(case: &Case) -> bool {
+pub(crate) fn has_other_message(case: &Case) -> bool {
     MESSAGES.iter().any(|(name, _)| *name == case.name)
 }
 

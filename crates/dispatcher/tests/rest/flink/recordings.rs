@@ -7,10 +7,10 @@ use std::path::PathBuf;
 use serde_json::Value;
 
 /// The versions that were recorded.
-pub const VERSIONS: [&str; 2] = ["1.20.5", "2.3.0"];
+pub(crate) const VERSIONS: [&str; 2] = ["1.20.5", "2.3.0"];
 
 /// One recorded exchange.
-pub struct Case {
+pub(crate) struct Case {
     pub file: String,
     pub name: String,
     pub method: String,
@@ -25,12 +25,12 @@ pub struct Case {
 }
 
 /// Returns the path of a file in the directory of the recordings.
-pub fn testdata(path: &str) -> PathBuf {
+pub(crate) fn testdata(path: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../flink-rest/testdata").join(path)
 }
 
 /// Returns all cases of a version in recording order. Checks them against the index, so that a missing file is noticed.
-pub fn cases(version: &str) -> Vec<Case> {
+pub(crate) fn cases(version: &str) -> Vec<Case> {
     let directory = testdata(version);
     let index = std::fs::read_to_string(directory.join("INDEX.tsv")).unwrap();
     let named: Vec<&str> = index.lines().filter_map(|line| line.split('\t').next()).collect();
@@ -64,7 +64,7 @@ fn read(file: &std::path::Path) -> Case {
 }
 
 /// Returns the method and path of each REST handler in either version, in Flink's notation.
-pub fn endpoints() -> Vec<(String, String)> {
+pub(crate) fn endpoints() -> Vec<(String, String)> {
     let mut all: Vec<_> = VERSIONS
         .iter()
         .flat_map(|version| {

@@ -14,7 +14,7 @@ use crate::support::{Cluster, D1, Slots, TestResponse};
 const LARGE: usize = 1 << 20;
 
 /// Builds a JAR that has a manifest but no classes.
-pub fn jar(main_class: Option<&str>) -> Vec<u8> {
+pub(crate) fn jar(main_class: Option<&str>) -> Vec<u8> {
     let mut writer = zip::ZipWriter::new(Cursor::new(Vec::new()));
     let main = main_class.map(|class| format!("Main-Class: {class}\r\n")).unwrap_or_default();
     let manifest = format!("Manifest-Version: 1.0\r\n{main}\r\n");

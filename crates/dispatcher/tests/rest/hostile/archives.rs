@@ -87,7 +87,7 @@ fn bomb() -> Vec<u8> {
 }
 
 /// Returns the malicious archives, each with a description of its defect.
-pub fn archives() -> Vec<(&'static str, Vec<u8>)> {
+pub(crate) fn archives() -> Vec<(&'static str, Vec<u8>)> {
     let manifest = || file("META-INF/MANIFEST.MF", b"Main-Class: Main\n");
     let link = |name| Entry { mode: 0o120_777, ..file(name, b"/etc/passwd") };
     let inner = zip(&[file("../../x", b"evil")]);

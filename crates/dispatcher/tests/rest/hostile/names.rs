@@ -6,7 +6,7 @@ use super::rig::{ANY_TEXT, TestServer, form, request};
 use crate::support::{D1, NO_BODY};
 
 /// Returns invalid file names, each with text that its error must contain. `outside` is an absolute path.
-pub fn bad_names(outside: &str) -> Vec<(Vec<u8>, &'static str)> {
+pub(crate) fn bad_names(outside: &str) -> Vec<(Vec<u8>, &'static str)> {
     let mut names: Vec<(Vec<u8>, &str)> = [
         ("../../x", "`..`"),
         ("../../../../../../../../../../tmp/x", "`..`"),
@@ -42,7 +42,7 @@ pub fn bad_names(outside: &str) -> Vec<(Vec<u8>, &'static str)> {
 }
 
 /// Returns sets of paths that conflict within one package, each with text that its error must contain.
-pub fn clashes() -> [(&'static [&'static str], &'static str); 6] {
+pub(crate) fn clashes() -> [(&'static [&'static str], &'static str); 6] {
     [
         (&["a", "a"], "occurs twice"),
         (&["A", "a"], "only in case"),

@@ -11,15 +11,15 @@ use tokio::time::timeout;
 use crate::support::{Cluster, D1, WAIT_TIMEOUT};
 
 /// The boundary of every multipart form in these tests.
-pub const BOUNDARY: &str = "B0undary";
+pub(crate) const BOUNDARY: &str = "B0undary";
 
 /// As the expected part of an error, accepts any text.
-pub const ANY_TEXT: &str = "";
+pub(crate) const ANY_TEXT: &str = "";
 /// The status of a [`Reply`] if the connection was closed without a response.
-pub const NO_RESPONSE: u16 = 0;
+pub(crate) const NO_RESPONSE: u16 = 0;
 
 /// The dispatcher under test, and its directory.
-pub struct TestServer {
+pub(crate) struct TestServer {
     pub cluster: Cluster,
     pub directory: tempfile::TempDir,
     /// The paths in the directory while no upload is in progress.
@@ -28,14 +28,14 @@ pub struct TestServer {
 
 /// The response that the client has read.
 #[derive(Debug, Clone)]
-pub struct Reply {
+pub(crate) struct Reply {
     pub status: u16,
     pub text: String,
 }
 
 /// What the client does after it has sent the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Then {
+pub(crate) enum Then {
     /// Reads the response.
     Read,
     /// Shuts down its sending side, and then reads the response.
@@ -45,7 +45,7 @@ pub enum Then {
 }
 
 impl TestServer {
-    pub async fn start() -> Self {
+    pub(crate) async fn start() -> Self {
         let mut cluster = Cluster::without_dispatchers();
         let directory = cluster.add_hosting_dispatcher("d1").await;
         let mut server = Self { cluster, directory, baseline: BTreeSet::new() };
@@ -61,12 +61,12 @@ impl TestServer {
     }
 
     /// Returns a path next to the node's directories, at which no upload may create a file.
-    pub fn outside_path(&self) -> String {
+    pub(crate) fn outside_path(&self) -> String {
         self.directory.path().join("outside").display().to_string()
     }
 
     /// Waits until no record and no file is left of any upload. Panics with `case` otherwise.
-    pub async fn until_clean(&self, case: &str) {
+    pub(crate) async fn until_clean(&self, case: &str) {
         testkit::eventually_async(WAIT_TIMEOUT, case, || async {
             let records =
                 self.cluster.count("/icp/") + self.cluster.count("/jar/") + self.cluster.count("/run/");
@@ -81,7 +81,7 @@ impl TestServer {
     }
 
     /// Checks that the dispatcher still works, by creating and removing an ordinary package.
-    pub async fn assert_serves(&self) {
+    pub(crate) async fn assert_serves(&self) {
         let good = form(&[(b"lib/a.jar", b"good"), (b"b.jar", b"fine")]);
         let created = self.put("/icp/good/1.0.0", good).await;
         assert_eq!(created.status, 200, "{}", created.text);
@@ -90,18 +90,18 @@ impl TestServer {
     }
 
     /// Removes a package and waits until it is gone.
-    pub async fn remove(&self, path: &str) {
+    pub(crate) async fn remove(&self, path: &str) {
         assert_eq!(self.cluster.delete(D1, &format!("{path}?mode=force")).await.status, 200);
         self.cluster.until_true(|| async { self.cluster.get(D1, path).await.status == 404 }).await;
     }
 
     /// PUTs a multipart form and reads the response.
-    pub async fn put(&self, path: &str, form: Vec<u8>) -> Reply {
+    pub(crate) async fn put(&self, path: &str, form: Vec<u8>) -> Reply {
         self.send(&request("PUT", path, &form), Then::Read).await
     }
 
     /// Sends raw bytes on a new connection.
-    pub async fn send(&self, bytes: &[u8], then: Then) -> Reply {
+    pub(crate) async fn send(&self, bytes: &[u8], then: Then) -> Reply {
         let exchange = exchange(self.cluster.dispatchers[0].rest_address, bytes, then);
         // The largest form makes the node write 4096 files.
         timeout(WAIT_TIMEOUT * 4, exchange).await.unwrap_or_else(|_| {
@@ -145,7 +145,7 @@ async fn exchange(address: std::net::SocketAddr, bytes: &[u8], then: Then) -> Re
 }
 
 /// Reads one response, and skips a `100 Continue` before it.
-pub async fn read_reply(from: &mut (impl AsyncReadExt + Unpin)) -> Reply {
+pub(crate) async fn read_reply(from: &mut (impl AsyncReadExt + Unpin)) -> Reply {
     let mut read = Vec::new();
     loop {
         if let Some(reply) = parse(&read) {
@@ -174,12 +174,12 @@ fn parse(read: &[u8]) -> Option<Reply> {
 }
 
 /// Builds a complete request whose body is a multipart form.
-pub fn request(method: &str, path: &str, form: &[u8]) -> Vec<u8> {
+pub(crate) fn request(method: &str, path: &str, form: &[u8]) -> Vec<u8> {
     with_headers(method, path, &format!("content-length: {}\r\n", form.len()), form)
 }
 
 /// Builds a request with these extra headers. The content type is a multipart form unless `headers` sets one.
-pub fn with_headers(method: &str, path: &str, headers: &str, body: &[u8]) -> Vec<u8> {
+pub(crate) fn with_headers(method: &str, path: &str, headers: &str, body: &[u8]) -> Vec<u8> {
     let form = format!("content-type: multipart/form-data; boundary={BOUNDARY}\r\n");
     let form = if headers.contains("content-type") { "" } else { &form };
     let head = format!("{method} {path} HTTP/1.1\r\nhost: localhost\r\n{form}{headers}\r\n");
@@ -187,7 +187,7 @@ pub fn with_headers(method: &str, path: &str, headers: &str, body: &[u8]) -> Vec
 }
 
 /// Builds a multipart form of files. The file names are not escaped.
-pub fn form(files: &[(&[u8], &[u8])]) -> Vec<u8> {
+pub(crate) fn form(files: &[(&[u8], &[u8])]) -> Vec<u8> {
     let parts = files.iter().map(|(name, content)| {
         let head: [&[u8]; 3] = [b"form-data; name=\"file\"; filename=\"", name, b"\""];
         part(&head.concat(), content)
@@ -196,12 +196,12 @@ pub fn form(files: &[(&[u8], &[u8])]) -> Vec<u8> {
 }
 
 /// Builds one part with this `Content-Disposition`.
-pub fn part(disposition: &[u8], content: &[u8]) -> Vec<u8> {
+pub(crate) fn part(disposition: &[u8], content: &[u8]) -> Vec<u8> {
     let head = format!("--{BOUNDARY}\r\ncontent-disposition: ");
     [head.as_bytes(), disposition, b"\r\n\r\n", content, b"\r\n"].concat()
 }
 
 /// Joins parts into a form, and adds the closing boundary.
-pub fn form_of_parts(parts: Vec<Vec<u8>>) -> Vec<u8> {
+pub(crate) fn form_of_parts(parts: Vec<Vec<u8>>) -> Vec<u8> {
     [parts.concat(), format!("--{BOUNDARY}--\r\n").into_bytes()].concat()
 }

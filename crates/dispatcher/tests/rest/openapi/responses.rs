@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use dispatcher::{FileList, ListedFile};
 use flink_rest::Route;
 use flink_rest::run_request::{BODY_FIELDS, RunRequest};
 use http::HeaderValue;
 use parking_lot::Mutex;
+use rest_model::{FileList, ListedFile};
 use serde_json::{Value, json};
 
 use super::{Security, document, operation_ids, operations, schema};
@@ -97,10 +97,11 @@ async fn packages_nodes_and_records(checker: &Checker) {
     let listed = ListedFile {
         path: "b.txt".into(),
         size: content.len() as u64,
-        blake3: blake3::hash(content).to_hex().to_string(),
+        blake3: icp_store::Digest::of(content),
+        executable: None,
     };
-    let digest = listed.blake3.clone();
-    let list = serde_json::to_vec(&FileList { files: vec![listed] }).unwrap();
+    let digest = listed.blake3;
+    let list = serde_json::to_vec(&FileList { files: vec![listed], directories: None }).unwrap();
     let as_json = [("content-type", "application/json")];
     let begun = checker.call_with("icp_create", "/icp/listed/1.0.0?request=r1", 202, &as_json, list).await;
     let op = begun.json["op"].as_str().unwrap();

@@ -30,7 +30,7 @@ fn combined<'a>(schema: &'a Value, keyword: &str) -> Option<&'a Vec<Value>> {
 
 /// Asserts that a schema uses known types, that its references resolve, and that it requires only properties that it
 /// defines.
-pub fn check(document: &Value, at: &str, schema: &Value) {
+pub(crate) fn check(document: &Value, at: &str, schema: &Value) {
     if schema["$ref"].is_string() {
         // The target is checked with the other components.
         resolve(document, schema);
@@ -56,7 +56,7 @@ pub fn check(document: &Value, at: &str, schema: &Value) {
 }
 
 /// Returns an object schema's properties and the names of the required ones, including those from `allOf`.
-pub fn members<'a>(
+pub(crate) fn members<'a>(
     document: &'a Value,
     schema: &'a Value,
 ) -> (BTreeMap<&'a str, &'a Value>, BTreeSet<&'a str>) {
@@ -91,7 +91,7 @@ fn has_type(value: &Value, type_name: &str) -> bool {
 }
 
 /// Checks that a value conforms to a schema. Unlike in JSON Schema, an undeclared property is an error.
-pub fn conforms(document: &Value, schema: &Value, value: &Value) -> Result<(), String> {
+pub(crate) fn conforms(document: &Value, schema: &Value, value: &Value) -> Result<(), String> {
     let schema = resolve(document, schema);
     for keyword in ["oneOf", "anyOf"] {
         if let Some(parts) = combined(schema, keyword) {

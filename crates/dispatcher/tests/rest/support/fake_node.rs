@@ -30,20 +30,20 @@ use records::{JobId, Scope, TxnBuilder, UnitId, commit};
 use serde_json::{Value, json};
 
 /// main() creates the job, which finishes at once. Any class that the node does not know behaves like this.
-pub const FINISHES: &str = "Finish";
+pub(crate) const FINISHES: &str = "Finish";
 /// main() creates the job, which completes the run. The job runs until it is cancelled.
-pub const RUNS_FOREVER: &str = "Forever";
+pub(crate) const RUNS_FOREVER: &str = "Forever";
 /// main() creates the job, which completes the run. The job then fails with "a task failed".
-pub const FAILS_IN_TASK: &str = "FailTask";
+pub(crate) const FAILS_IN_TASK: &str = "FailTask";
 /// main() fails with "boom: main threw" before it creates a job.
-pub const THROWS_IN_MAIN: &str = "Throw";
+pub(crate) const THROWS_IN_MAIN: &str = "Throw";
 /// main() blocks before it creates a job, so the run stays in progress until it is cancelled.
-pub const BLOCKS_IN_MAIN: &str = "Block";
+pub(crate) const BLOCKS_IN_MAIN: &str = "Block";
 /// Like [`BLOCKS_IN_MAIN`], but the process cannot be killed.
-pub const IGNORES_CANCEL: &str = "Stuck";
+pub(crate) const IGNORES_CANCEL: &str = "Stuck";
 
 /// Returns the body of a `POST /jars/{id}/run` with this entry class.
-pub fn run_body(entry_class: &str) -> String {
+pub(crate) fn run_body(entry_class: &str) -> String {
     json!({ "entryClass": entry_class }).to_string()
 }
 
@@ -62,7 +62,7 @@ enum Stage {
 
 /// A handle to a fake node. Clones refer to the same node.
 #[derive(Clone)]
-pub struct FakeNode(Arc<Inner>);
+pub(crate) struct FakeNode(Arc<Inner>);
 
 struct Inner {
     kv: MemKv,
@@ -76,7 +76,7 @@ struct Inner {
 
 impl FakeNode {
     /// Starts a node that claims the jobs that are placed on it.
-    pub async fn start(kv: MemKv, name: &str, slots: u32, shutdown: Shutdown) -> Self {
+    pub(crate) async fn start(kv: MemKv, name: &str, slots: u32, shutdown: Shutdown) -> Self {
         let node = Self::start_non_claiming(kv, name, slots, shutdown.clone()).await;
         let claiming = node.clone();
         let end = shutdown.token();
@@ -87,7 +87,7 @@ impl FakeNode {
     }
 
     /// Starts a node that accepts packages but never claims a job.
-    pub async fn start_non_claiming(kv: MemKv, name: &str, slots: u32, shutdown: Shutdown) -> Self {
+    pub(crate) async fn start_non_claiming(kv: MemKv, name: &str, slots: u32, shutdown: Shutdown) -> Self {
         let listener = tokio::net::TcpListener::bind(testkit::own_port()).await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let lease = kv.grant(Duration::from_secs(15)).id;
@@ -136,32 +136,32 @@ impl FakeNode {
         node
     }
 
-    pub fn me(&self) -> NodeRef {
+    pub(crate) fn me(&self) -> NodeRef {
         self.0.me.clone()
     }
 
     /// Returns how often this node has started main(), over all jobs.
-    pub fn starts(&self) -> usize {
+    pub(crate) fn starts(&self) -> usize {
         self.0.starts.lock().values().sum()
     }
 
     /// Returns how many PUTs of packages this node has received.
-    pub fn puts(&self) -> usize {
+    pub(crate) fn puts(&self) -> usize {
         self.0.puts.load(Ordering::SeqCst)
     }
 
     /// Makes the next PUT of a package fail with this status and error text.
-    pub fn reject_next_put(&self, status: u16, text: &str) {
+    pub(crate) fn reject_next_put(&self, status: u16, text: &str) {
         *self.0.next_put_fault.lock() = Some(PutFault::Reject { status, text: text.to_owned() });
     }
 
     /// Makes the next PUT of a package hang.
-    pub fn hang_next_put(&self) {
+    pub(crate) fn hang_next_put(&self) {
         *self.0.next_put_fault.lock() = Some(PutFault::Hang);
     }
 
     /// Simulates the loss of the node by revoking its lease.
-    pub fn die(&self) {
+    pub(crate) fn die(&self) {
         self.0.kv.revoke(self.0.lease);
     }
 

@@ -9,7 +9,7 @@ use tower::ServiceExt;
 
 /// An HTTP response with its complete body. `json` is null if the body is not JSON.
 #[derive(Debug, Clone)]
-pub struct TestResponse {
+pub(crate) struct TestResponse {
     pub status: u16,
     pub headers: http::HeaderMap,
     pub text: String,
@@ -18,35 +18,35 @@ pub struct TestResponse {
 
 impl TestResponse {
     /// Returns a header's value as text.
-    pub fn header(&self, name: &str) -> Option<&str> {
+    pub(crate) fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name).map(|value| value.to_str().unwrap())
     }
 
     /// Returns the first message in the body's `errors`.
-    pub fn error(&self) -> &str {
+    pub(crate) fn error(&self) -> &str {
         self.json["errors"][0].as_str().unwrap_or_else(|| panic!("no error in {}", self.text))
     }
 }
 
 /// One part of a multipart form.
-pub struct Part<'a> {
+pub(crate) struct Part<'a> {
     pub field: &'a str,
     pub file_name: Option<&'a str>,
     pub bytes: &'a [u8],
 }
 
 impl<'a> Part<'a> {
-    pub fn file(field: &'a str, name: &'a str, bytes: &'a [u8]) -> Self {
+    pub(crate) fn file(field: &'a str, name: &'a str, bytes: &'a [u8]) -> Self {
         Self { field, file_name: Some(name), bytes }
     }
 
-    pub fn text(field: &'a str, text: &'a str) -> Self {
+    pub(crate) fn text(field: &'a str, text: &'a str) -> Self {
         Self { field, file_name: None, bytes: text.as_bytes() }
     }
 }
 
 /// Returns the content type and the body of a multipart form.
-pub fn multipart(parts: &[Part<'_>]) -> (String, Vec<u8>) {
+pub(crate) fn multipart(parts: &[Part<'_>]) -> (String, Vec<u8>) {
     let boundary = "----testBoundary7MA4YWxk";
     let mut body = Vec::new();
     for part in parts {
@@ -62,7 +62,7 @@ pub fn multipart(parts: &[Part<'_>]) -> (String, Vec<u8>) {
 }
 
 /// Sends a request through the REST service, including its middleware.
-pub async fn send(
+pub(crate) async fn send(
     service: &RestService,
     method: &str,
     path: &str,
@@ -77,7 +77,7 @@ pub async fn send(
 }
 
 /// POSTs a body that is streamed from `chunks`.
-pub fn send_stream(
+pub(crate) fn send_stream(
     service: &RestService,
     path: &str,
     chunks: tokio::sync::mpsc::Receiver<String>,
@@ -92,7 +92,7 @@ pub fn send_stream(
 }
 
 /// Sends a prepared request.
-pub async fn send_request(service: &RestService, request: Request<Body>) -> TestResponse {
+pub(crate) async fn send_request(service: &RestService, request: Request<Body>) -> TestResponse {
     let response = service.clone().oneshot(request).await.unwrap();
     let (parts, body) = response.into_parts();
     let bytes = body.collect().await.unwrap().to_bytes();

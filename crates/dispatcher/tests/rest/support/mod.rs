@@ -1,7 +1,7 @@
 //! A test cluster: real dispatchers over an in-memory store, and fake nodes that simulate jobs.
 
-pub mod fake_node;
-pub mod http;
+pub(crate) mod fake_node;
+pub(crate) mod http;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,29 +14,29 @@ use meta_client::testing::faulty::Faulty;
 use process_kit::Shutdown;
 use records::testing::{Caller, Roles};
 
-pub use fake_node::FakeNode;
-pub use http::{TestResponse, multipart};
+pub(crate) use fake_node::FakeNode;
+pub(crate) use http::{TestResponse, multipart};
 
 /// The longest time that a test waits for any condition.
-pub const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A new JAR's package is unreferenced for a moment. On a busy machine, a shorter grace period would remove it.
 const GRACE: Duration = Duration::from_secs(3);
 
 /// The first digits of a current RFC 3339 timestamp, to check that a message contains one.
-pub const THIS_CENTURY: &str = "20";
+pub(crate) const THIS_CENTURY: &str = "20";
 
 /// The indexes of the dispatchers `d1` and `d2`. A request helper's first argument selects the dispatcher to call.
-pub const D1: usize = 0;
-pub const D2: usize = 1;
+pub(crate) const D1: usize = 0;
+pub(crate) const D2: usize = 1;
 
-pub const NO_BODY: &str = "";
+pub(crate) const NO_BODY: &str = "";
 
 /// A node's number of job slots. A node with `Slots(0)` stores packages, but runs no job.
-pub struct Slots(pub u32);
+pub(crate) struct Slots(pub u32);
 
 /// Dispatchers that share one in-memory store.
-pub struct Cluster {
+pub(crate) struct Cluster {
     pub kv: MemKv,
     pub dispatchers: Vec<Dispatcher>,
     pub shutdown: Shutdown,
@@ -48,7 +48,7 @@ pub struct Cluster {
 
 impl Cluster {
     /// Starts dispatchers `d1..` that run no node.
-    pub async fn with_dispatchers(count: usize) -> Self {
+    pub(crate) async fn with_dispatchers(count: usize) -> Self {
         let mut cluster = Self::without_dispatchers();
         for _ in 0..count {
             cluster.add_dispatcher(Arc::new(cluster.kv.clone())).await;
@@ -56,7 +56,7 @@ impl Cluster {
         cluster
     }
 
-    pub fn without_dispatchers() -> Self {
+    pub(crate) fn without_dispatchers() -> Self {
         let kv = MemKv::new();
         let roles = Some(Roles::new(kv.clone()));
         Self {
@@ -69,7 +69,7 @@ impl Cluster {
     }
 
     /// Returns a new client of the store, into which a test can inject faults.
-    pub fn faulty_store(&self) -> Arc<Faulty> {
+    pub(crate) fn faulty_store(&self) -> Arc<Faulty> {
         Arc::new(Faulty::new(self.kv.clone(), []))
     }
 
@@ -81,23 +81,23 @@ impl Cluster {
     }
 
     /// Adds a dispatcher that accesses the store through `kv`.
-    pub async fn add_dispatcher(&mut self, kv: Arc<dyn Kv>) {
+    pub(crate) async fn add_dispatcher(&mut self, kv: Arc<dyn Kv>) {
         self.add_dispatcher_with(kv, |_| ()).await;
     }
 
     /// Adds a dispatcher that proxies the Flink cluster at `address` and runs jobs there by default.
-    pub async fn add_dispatcher_with_flink(&mut self, address: String) {
+    pub(crate) async fn add_dispatcher_with_flink(&mut self, address: String) {
         self.add_flink_proxy(Arc::new(self.kv.clone()), address).await;
     }
 
     /// Like [`Self::add_dispatcher_with_flink`], for a dispatcher that accesses the store through `kv`.
-    pub async fn add_flink_proxy(&mut self, kv: Arc<dyn Kv>, address: String) {
+    pub(crate) async fn add_flink_proxy(&mut self, kv: Arc<dyn Kv>, address: String) {
         let host = HostConfig { flink_rest: vec![address], ..HostConfig::default() };
         self.add(kv, |options| options.restart.engine = "flink".into(), host).await;
     }
 
     /// Adds a dispatcher whose options `change` has modified.
-    pub async fn add_dispatcher_with(
+    pub(crate) async fn add_dispatcher_with(
         &mut self,
         kv: Arc<dyn Kv>,
         change: impl FnOnce(&mut DispatcherOptions),
@@ -124,11 +124,11 @@ impl Cluster {
     }
 
     /// Adds a dispatcher that also runs a node, and returns its directory. The node stores packages, but has no Java.
-    pub async fn add_hosting_dispatcher(&mut self, name: &str) -> tempfile::TempDir {
+    pub(crate) async fn add_hosting_dispatcher(&mut self, name: &str) -> tempfile::TempDir {
         self.add_hosting_dispatcher_with(name, |_| {}).await
     }
 
-    pub async fn add_hosting_dispatcher_with(
+    pub(crate) async fn add_hosting_dispatcher_with(
         &mut self,
         name: &str,
         change: impl FnOnce(&mut DispatcherOptions),
@@ -138,7 +138,7 @@ impl Cluster {
     }
 
     /// Like [`Self::add_hosting_dispatcher`], with the state directory `state` and a Flink installation that cannot run.
-    pub async fn add_hosting_dispatcher_with_state(&mut self, name: &str) -> tempfile::TempDir {
+    pub(crate) async fn add_hosting_dispatcher_with_state(&mut self, name: &str) -> tempfile::TempDir {
         let directory = tempfile::tempdir().unwrap();
         let (flink_home, state) = (directory.path().join("flink"), directory.path().join("state"));
         std::fs::create_dir(&state).unwrap();
@@ -185,27 +185,27 @@ impl Cluster {
     }
 
     /// Returns the directory in which a dispatcher spools uploads.
-    pub fn spool_of(&self, dispatcher: usize) -> std::path::PathBuf {
+    pub(crate) fn spool_of(&self, dispatcher: usize) -> std::path::PathBuf {
         self.spool.path().join(format!("d{}", dispatcher + 1))
     }
 
     /// Starts a fake node that claims and runs the jobs that are placed on it.
-    pub async fn add_fake_node(&self, name: &str, Slots(slots): Slots) -> FakeNode {
+    pub(crate) async fn add_fake_node(&self, name: &str, Slots(slots): Slots) -> FakeNode {
         FakeNode::start(self.kv.clone(), name, slots, self.shutdown.clone()).await
     }
 
     /// Starts a node that never claims a job.
-    pub async fn add_non_claiming_node(&self, name: &str, Slots(slots): Slots) -> FakeNode {
+    pub(crate) async fn add_non_claiming_node(&self, name: &str, Slots(slots): Slots) -> FakeNode {
         FakeNode::start_non_claiming(self.kv.clone(), name, slots, self.shutdown.clone()).await
     }
 
     /// Uploads examples/hello.jar through the first dispatcher and returns the JAR id.
-    pub async fn upload(&self) -> String {
+    pub(crate) async fn upload(&self) -> String {
         self.upload_as("hello.jar", &hello_jar()).await
     }
 
     /// Uploads `bytes` as a JAR through the first dispatcher and returns the JAR id.
-    pub async fn upload_as(&self, name: &str, bytes: &[u8]) -> String {
+    pub(crate) async fn upload_as(&self, name: &str, bytes: &[u8]) -> String {
         let response =
             self.post_multipart(D1, "/jars/upload", &[http::Part::file("jarfile", name, bytes)]).await;
         assert_eq!(response.status, 200, "{}", response.text);
@@ -213,20 +213,20 @@ impl Cluster {
         path.rsplit('/').next().unwrap().to_owned()
     }
 
-    pub async fn get(&self, dispatcher: usize, path: &str) -> TestResponse {
+    pub(crate) async fn get(&self, dispatcher: usize, path: &str) -> TestResponse {
         self.send(dispatcher, "GET", path, &[], Vec::new()).await
     }
 
-    pub async fn delete(&self, dispatcher: usize, path: &str) -> TestResponse {
+    pub(crate) async fn delete(&self, dispatcher: usize, path: &str) -> TestResponse {
         self.send(dispatcher, "DELETE", path, &[], Vec::new()).await
     }
 
-    pub async fn post(&self, dispatcher: usize, path: &str, body: &str) -> TestResponse {
+    pub(crate) async fn post(&self, dispatcher: usize, path: &str, body: &str) -> TestResponse {
         let headers = [("content-type", "application/json")];
         self.send(dispatcher, "POST", path, &headers, body.as_bytes().to_vec()).await
     }
 
-    pub async fn post_multipart(
+    pub(crate) async fn post_multipart(
         &self,
         dispatcher: usize,
         path: &str,
@@ -236,7 +236,7 @@ impl Cluster {
         self.send(dispatcher, "POST", path, &[("content-type", &content_type)], body).await
     }
 
-    pub async fn send(
+    pub(crate) async fn send(
         &self,
         dispatcher: usize,
         method: &str,
@@ -248,7 +248,7 @@ impl Cluster {
     }
 
     /// Polls a run until it is completed, which means that main() has created its job or has failed.
-    pub async fn until_completed(&self, dispatcher: usize, trigger: &str) -> TestResponse {
+    pub(crate) async fn until_completed(&self, dispatcher: usize, trigger: &str) -> TestResponse {
         testkit::eventually_async(WAIT_TIMEOUT, "the run completes", || async {
             let response = self.get(dispatcher, &format!("/run-async/{trigger}")).await;
             assert_eq!(response.status, 200, "{}", response.text);
@@ -262,19 +262,19 @@ impl Cluster {
     }
 
     /// Calls `poll` until it returns a value. Panics after [`WAIT_TIMEOUT`].
-    pub async fn until<T, F: Future<Output = Option<T>>>(&self, poll: impl Fn() -> F) -> T {
+    pub(crate) async fn until<T, F: Future<Output = Option<T>>>(&self, poll: impl Fn() -> F) -> T {
         let poll = || async { poll().await.ok_or_else(|| "not yet".to_owned()) };
         testkit::eventually_async(WAIT_TIMEOUT, "the polled condition holds", poll).await
     }
 
     /// Calls `condition` until it returns true. Panics after [`WAIT_TIMEOUT`].
-    pub async fn until_true<F: Future<Output = bool>>(&self, condition: impl Fn() -> F) {
+    pub(crate) async fn until_true<F: Future<Output = bool>>(&self, condition: impl Fn() -> F) {
         let poll = || async { if condition().await { Ok(()) } else { Err("not yet".to_owned()) } };
         testkit::eventually_async(WAIT_TIMEOUT, "the polled condition holds", poll).await;
     }
 
     /// Returns the value of a key as text, or an empty string if the key does not exist.
-    pub fn record(&self, key: &str) -> String {
+    pub(crate) fn record(&self, key: &str) -> String {
         let snapshot = self.kv.snapshot();
         let found = snapshot.get(key.as_bytes());
         found.map_or_else(String::new, |kv| String::from_utf8_lossy(&kv.value).into_owned())
@@ -282,24 +282,24 @@ impl Cluster {
 
     /// Counts the keys with a prefix. Skips notices, the keys that tell a node of a changed package, because a node's
     /// notice exists for as long as the node does.
-    pub fn count(&self, prefix: &str) -> usize {
+    pub(crate) fn count(&self, prefix: &str) -> usize {
         let all = self.kv.snapshot();
         all.scan(prefix.as_bytes()).filter(|kv| records::packages::noticed_package(kv).is_none()).count()
     }
 
     /// Stops the dispatchers and nodes.
-    pub async fn stop(self) {
+    pub(crate) async fn stop(self) {
         self.shutdown.finish(Duration::from_secs(5)).await;
     }
 }
 
 /// Makes a dispatcher run no node. `single_enable` means that JobMasters run only in separate node processes.
-pub fn disable_node(options: &mut DispatcherOptions) {
+pub(crate) fn disable_node(options: &mut DispatcherOptions) {
     options.single_enable = true;
 }
 
 /// Returns the file with the key for secrets in `dir`, and creates it if it is missing.
-pub fn key_file(dir: &std::path::Path) -> std::path::PathBuf {
+pub(crate) fn key_file(dir: &std::path::Path) -> std::path::PathBuf {
     let (path, mut keys) = (dir.join("secrets.key"), tls_kit::secrets::KeyRing::default());
     if !path.exists() {
         keys.add().unwrap();
@@ -309,6 +309,6 @@ pub fn key_file(dir: &std::path::Path) -> std::path::PathBuf {
 }
 
 /// Returns the bytes of examples/hello.jar.
-pub fn hello_jar() -> Vec<u8> {
+pub(crate) fn hello_jar() -> Vec<u8> {
     std::fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/hello.jar")).unwrap()
 }

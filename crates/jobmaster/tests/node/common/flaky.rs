@@ -19,7 +19,7 @@ use records::keys::UnitKey;
 use tokio::sync::Notify;
 
 /// One node's client of the in-memory store.
-pub struct FlakyKv {
+pub(crate) struct FlakyKv {
     pub inner: Arc<MemKv>,
     /// While true, every call fails as if the node were partitioned from the store.
     pub is_down: AtomicBool,
@@ -40,7 +40,7 @@ pub struct FlakyKv {
 
 /// The fault that is injected into transactions that write a package's record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum PackageFault {
+pub(crate) enum PackageFault {
     /// No fault is injected.
     Off,
     /// The next transaction is applied, but its response is lost. Later ones fail.
@@ -80,7 +80,7 @@ fn sets_state(state: &str, txn: &Txn) -> bool {
 }
 
 impl FlakyKv {
-    pub fn new(inner: Arc<MemKv>) -> Self {
+    pub(crate) fn new(inner: Arc<MemKv>) -> Self {
         Self {
             inner,
             is_down: AtomicBool::new(false),
@@ -95,7 +95,7 @@ impl FlakyKv {
     }
 
     /// Applies the delayed transactions. Returns how many of them succeeded.
-    pub fn apply_delayed(&self) -> usize {
+    pub(crate) fn apply_delayed(&self) -> usize {
         let delayed = std::mem::take(&mut *self.delayed.lock());
         delayed
             .iter()

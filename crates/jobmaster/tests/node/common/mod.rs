@@ -4,9 +4,9 @@
 //! Jobs are real processes. `tests/fake-java.sh` stands in for `java`, and a job's entry class selects what it does.
 //! [`fake_main`] names those classes.
 
-pub mod fake_main;
-pub mod flaky;
-pub mod requests;
+pub(crate) mod fake_main;
+pub(crate) mod flaky;
+pub(crate) mod requests;
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use icp_store::peer;
 use job_guard::spec::AttemptDir;
 use jobmaster::{HostConfig, Node, NodeError, NodeOptions};
@@ -33,19 +34,19 @@ use tokio::time::{Instant, sleep};
 
 // Not every test runs jobs.
 #[allow(unused_imports)]
-pub use requests::spec;
+pub(crate) use requests::spec;
 
-pub use crate::crashes::client::put_form;
+pub(crate) use crate::crashes::client::put_form;
 
 /// The time limit of every wait.
-pub const TIMEOUT: Duration = Duration::from_secs(40);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(40);
 /// The query of a package request that sets no parameter. The request's target nodes are then all live nodes.
-pub const NO_QUERY: &str = "";
+pub(crate) const NO_QUERY: &str = "";
 /// The pause between two polls of a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The store, and a temporary directory for the nodes. The dispatcher has a record in the store, but no process.
-pub struct Cluster {
+pub(crate) struct Cluster {
     pub kv: Arc<MemKv>,
     pub dir: tempfile::TempDir,
     pub dispatcher: NodeRef,
@@ -56,7 +57,7 @@ pub struct Cluster {
 }
 
 /// A running node.
-pub struct TestNode {
+pub(crate) struct TestNode {
     pub name: String,
     pub node: Node,
     pub shutdown: Shutdown,
@@ -64,20 +65,20 @@ pub struct TestNode {
 }
 
 /// Returns the path of the script that stands in for `java`.
-pub fn fake_java() -> String {
+pub(crate) fn fake_java() -> String {
     concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fake-java.sh").to_owned()
 }
 
 impl Cluster {
     /// Creates a cluster without nodes, and starts a task that places its jobs.
-    pub async fn new() -> Self {
+    pub(crate) async fn new() -> Self {
         let cluster = Self::without_placement().await;
         tokio::spawn(place_jobs(cluster.kv.clone(), cluster.scheduler_shutdown.clone()));
         cluster
     }
 
     /// Creates a cluster that places no jobs, for a test that runs the scheduler itself.
-    pub async fn without_placement() -> Self {
+    pub(crate) async fn without_placement() -> Self {
         let kv = Arc::new(MemKv::new());
         let lease = kv.grant(Duration::from_secs(3600)).id;
         let dispatcher = requests::register_dispatcher(&*kv, lease).await.unwrap();
@@ -95,14 +96,14 @@ impl Cluster {
 
     /// Creates a cluster whose nodes may access every key. The access rules of `security.node-identity` need index
     /// entries, which some tests leave out.
-    pub async fn without_node_identity() -> Self {
+    pub(crate) async fn without_node_identity() -> Self {
         let mut cluster = Self::new().await;
         cluster.roles = None;
         cluster
     }
 
     /// Returns the default options of a test node.
-    pub fn options(&self, name: &str) -> NodeOptions {
+    pub(crate) fn options(&self, name: &str) -> NodeOptions {
         NodeOptions {
             name: name.into(),
             slots: 4,
@@ -120,16 +121,16 @@ impl Cluster {
         }
     }
 
-    pub async fn node(&self, name: &str) -> TestNode {
+    pub(crate) async fn node(&self, name: &str) -> TestNode {
         self.node_with(self.options(name)).await
     }
 
-    pub async fn node_with(&self, options: NodeOptions) -> TestNode {
+    pub(crate) async fn node_with(&self, options: NodeOptions) -> TestNode {
         self.node_with_store(self.kv.clone(), options).await
     }
 
     /// Starts a node that uses `kv` as its store client, and waits until the node has registered.
-    pub async fn node_with_store(&self, kv: Arc<dyn Kv>, options: NodeOptions) -> TestNode {
+    pub(crate) async fn node_with_store(&self, kv: Arc<dyn Kv>, options: NodeOptions) -> TestNode {
         let (name, work_dir) = (options.name.clone(), options.host.work_dir.clone());
         let kv = match &self.roles {
             Some(roles) => roles.restrict(Caller::Node(name.clone()), kv),
@@ -152,12 +153,17 @@ impl Cluster {
         TestNode { name, node, shutdown, work_dir }
     }
 
-    pub async fn view(&self, scope: Scope) -> View {
+    pub(crate) async fn view(&self, scope: Scope) -> View {
         View::load(&*self.kv, scope).await.unwrap()
     }
 
     /// Polls the records in `scope` until `probe` returns a value. On a timeout, the panic lists those records.
-    pub async fn until<T>(&self, what: &str, scope: Scope, mut probe: impl FnMut(&View) -> Option<T>) -> T {
+    pub(crate) async fn until<T>(
+        &self,
+        what: &str,
+        scope: Scope,
+        mut probe: impl FnMut(&View) -> Option<T>,
+    ) -> T {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let view = self.view(scope.clone()).await;
@@ -174,12 +180,17 @@ impl Cluster {
     }
 
     /// Like [`Self::until`], for a condition that has no value.
-    pub async fn until_true(&self, what: &str, scope: Scope, mut condition: impl FnMut(&View) -> bool) {
+    pub(crate) async fn until_true(
+        &self,
+        what: &str,
+        scope: Scope,
+        mut condition: impl FnMut(&View) -> bool,
+    ) {
         self.until(what, scope, |view| condition(view).then_some(())).await;
     }
 
     /// Overwrites a key without validation, as an operator might. Returns the previous value.
-    pub async fn put(&self, key: &str, value: Bytes) -> Bytes {
+    pub(crate) async fn put(&self, key: &str, value: Bytes) -> Bytes {
         let request =
             PutRequest { key: key.to_owned().into(), value, prev_kv: true, ..PutRequest::default() };
         let before = self.kv.put(request).await.unwrap().value.prev_kv;
@@ -187,19 +198,24 @@ impl Cluster {
     }
 
     /// Submits a job, as a dispatcher does.
-    pub async fn admit(&self, spec: JobSpec) -> JobId {
+    pub(crate) async fn admit(&self, spec: JobSpec) -> JobId {
         requests::admit(&*self.kv, &self.dispatcher, self.dispatcher_lease, &spec).await.unwrap()
     }
 
-    pub async fn admit_with(&self, spec: JobSpec, change: impl FnOnce(&mut Admission)) -> JobId {
+    pub(crate) async fn admit_with(&self, spec: JobSpec, change: impl FnOnce(&mut Admission)) -> JobId {
         requests::admit_with(&*self.kv, &self.dispatcher, self.dispatcher_lease, &spec, change).await.unwrap()
     }
 
-    pub async fn job(&self, id: &JobId) -> Stored<Job> {
+    pub(crate) async fn job(&self, id: &JobId) -> Stored<Job> {
         self.view(Scope::default().and_job(id)).await.get(&JobKey::new(id)).unwrap().expect("the job exists")
     }
 
-    pub async fn until_job(&self, id: &JobId, what: &str, mut condition: impl FnMut(&Job) -> bool) -> Job {
+    pub(crate) async fn until_job(
+        &self,
+        id: &JobId,
+        what: &str,
+        mut condition: impl FnMut(&Job) -> bool,
+    ) -> Job {
         let key = JobKey::new(id);
         let scope = Scope::default().and_job(id);
         let found = self.until(what, scope, |view| view.get(&key).unwrap().filter(|job| condition(job)));
@@ -207,53 +223,53 @@ impl Cluster {
     }
 
     /// Waits until the job is in a terminal state. Returns that state, the job's exit and its record.
-    pub async fn until_ended(&self, id: &JobId) -> (JobState, Exit, Job) {
+    pub(crate) async fn until_ended(&self, id: &JobId) -> (JobState, Exit, Job) {
         let job = self.until_job(id, "the job's end", |job| job.state.is_terminal()).await;
         (job.state, job.exit.clone().unwrap(), job)
     }
 
     /// Like [`Self::until_ended`], but returns only the terminal state.
-    pub async fn until_final_state(&self, id: &JobId) -> JobState {
+    pub(crate) async fn until_final_state(&self, id: &JobId) -> JobState {
         let (state, _, _) = self.until_ended(id).await;
         state
     }
 
     /// Like [`Self::until_ended`], but returns only the job's exit.
-    pub async fn until_exit(&self, id: &JobId) -> Exit {
+    pub(crate) async fn until_exit(&self, id: &JobId) -> Exit {
         let (_, exit, _) = self.until_ended(id).await;
         exit
     }
 
-    pub async fn until_running(&self, id: &JobId) -> Job {
+    pub(crate) async fn until_running(&self, id: &JobId) -> Job {
         self.until_job(id, "RUNNING", |job| job.state == JobState::Running).await
     }
 
-    pub async fn cancel(&self, id: &JobId) {
+    pub(crate) async fn cancel(&self, id: &JobId) {
         requests::cancel(&*self.kv, id).await.unwrap();
     }
 
     /// Marks a node as draining, so that no new job is placed on it.
-    pub async fn drain(&self, node: &str) {
+    pub(crate) async fn drain(&self, node: &str) {
         let now_ms = 0;
         commit(&*self.kv, &Scope::nodes(), |view| drain(view, node, now_ms, None)).await.unwrap();
     }
 
-    pub async fn cancel_drain(&self, node: &str) {
+    pub(crate) async fn cancel_drain(&self, node: &str) {
         commit(&*self.kv, &Scope::nodes(), |view| cancel_drain(view, node)).await.unwrap();
     }
 
     /// Requests the removal of a package. The removal waits for the jobs that use the package.
-    pub async fn remove(&self, unit: &UnitId) {
+    pub(crate) async fn remove(&self, unit: &UnitId) {
         requests::remove(&*self.kv, unit).await.unwrap();
     }
 
     /// Requests a forced removal of a package, which fails the jobs that use the package.
-    pub async fn force_remove(&self, unit: &UnitId) {
+    pub(crate) async fn force_remove(&self, unit: &UnitId) {
         requests::force_remove(&*self.kv, unit).await.unwrap();
     }
 
     /// Makes the nodes read a package whose records were edited by hand, which saves the wait for their periodic read.
-    pub async fn notify(&self, unit: &UnitId) {
+    pub(crate) async fn notify(&self, unit: &UnitId) {
         let notice = serde_json::json!({ "v": 1, "kind": "notice", "unit": unit, "op": "", "outcome": "OK" });
         let notice: records::record::Req = serde_json::from_value(notice).unwrap();
         let put =
@@ -262,7 +278,7 @@ impl Cluster {
     }
 
     /// Waits until the package has no record.
-    pub async fn until_absent(&self, unit: &UnitId) {
+    pub(crate) async fn until_absent(&self, unit: &UnitId) {
         let key = UnitKey::new(unit);
         self.until_true("the package's removal", Scope::package(unit), |view| {
             view.get(&key).unwrap().is_none()
@@ -278,39 +294,39 @@ impl Drop for Cluster {
 }
 
 impl TestNode {
-    pub fn url(&self, path: &str) -> String {
+    pub(crate) fn url(&self, path: &str) -> String {
         format!("http://{}{path}", self.node.address())
     }
 
     /// Creates a package by uploading `files` to this node. Returns the response's status and body.
-    pub async fn put(&self, unit: &UnitId, query: &str, files: &[(&str, &[u8])]) -> (u16, Value) {
+    pub(crate) async fn put(&self, unit: &UnitId, query: &str, files: &[(&str, &[u8])]) -> (u16, Value) {
         let url = self.url(&format!("/packages/{}/{}?{query}", unit.name, unit.version));
         put_form(&peer::client(), &url, files, TIMEOUT).await.unwrap()
     }
 
-    pub async fn get(&self, path: &str) -> (u16, String) {
+    pub(crate) async fn get(&self, path: &str) -> (u16, String) {
         let response = peer::client().get(self.url(path)).send().await.unwrap();
         (response.status().as_u16(), response.text().await.unwrap())
     }
 
     /// Returns the status of the response to a GET request.
-    pub async fn get_status(&self, path: &str) -> u16 {
+    pub(crate) async fn get_status(&self, path: &str) -> u16 {
         let (status, _) = self.get(path).await;
         status
     }
 
     /// Returns the body of the response to a GET request.
-    pub async fn get_body(&self, path: &str) -> String {
+    pub(crate) async fn get_body(&self, path: &str) -> String {
         let (_, body) = self.get(path).await;
         body
     }
 
     /// Returns the directory in which this node runs the job's first attempt.
-    pub fn first_attempt(&self, job: &JobId) -> AttemptDir {
+    pub(crate) fn first_attempt(&self, job: &JobId) -> AttemptDir {
         AttemptDir::at(self.work_dir.canonicalize().unwrap().join("jobs").join(job.as_str()).join("1"))
     }
 
-    pub async fn stop(&self) {
+    pub(crate) async fn stop(&self) {
         assert_eq!(
             self.shutdown.finish(TIMEOUT).await,
             Vec::<&str>::new(),
@@ -319,13 +335,13 @@ impl TestNode {
     }
 
     /// Returns true if this node's copy of the package contains `file`.
-    pub fn has(&self, unit: &UnitId, file: &str) -> bool {
+    pub(crate) fn has(&self, unit: &UnitId, file: &str) -> bool {
         self.work_dir.join("icp").join(&unit.name).join(&unit.version).join(file).is_file()
     }
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub struct FileState {
+pub(crate) struct FileState {
     inode: u64,
     pub mode: u32,
     /// Seconds and nanoseconds.
@@ -334,10 +350,10 @@ pub struct FileState {
     pub bytes: Vec<u8>,
 }
 
-pub type FileSnapshot = BTreeMap<PathBuf, FileState>;
+pub(crate) type FileSnapshot = BTreeMap<PathBuf, FileState>;
 
 /// Records the state of `root` and everything below it, so that a test can check that nothing was modified.
-pub fn snapshot_files(root: &Path) -> FileSnapshot {
+pub(crate) fn snapshot_files(root: &Path) -> FileSnapshot {
     let metadata = root.symlink_metadata().unwrap();
     let mut found = FileSnapshot::new();
     let mut bytes = Vec::new();
@@ -354,28 +370,28 @@ pub fn snapshot_files(root: &Path) -> FileSnapshot {
 }
 
 /// Waits until the job guard of a started attempt has exited. A guard holds the attempt's lock for as long as it lives.
-pub async fn until_guard_is_gone(dir: &AttemptDir) {
+pub(crate) async fn until_guard_is_gone(dir: &AttemptDir) {
     testkit::eventually_true(TIMEOUT, "the guard exits", || dir.lock().is_ok()).await;
 }
 
 /// Returns the id of version 1.0.0 of the package `name`. *Unit* is the records' word for a package.
-pub fn unit(name: &str) -> UnitId {
+pub(crate) fn unit(name: &str) -> UnitId {
     UnitId::new(name, "1.0.0").unwrap()
 }
 
 /// Creates a package through `node`, with a copy on every live node. Its files are `app.jar` and `lib/dep.jar`, which
 /// contain the placeholders "not read" and "dep": the fake `java` opens no JAR.
-pub async fn deploy(cluster: &Cluster, node: &TestNode, name: &str) -> PackageRef {
+pub(crate) async fn deploy(cluster: &Cluster, node: &TestNode, name: &str) -> PackageRef {
     deploy_to(cluster, node, name, NO_QUERY).await
 }
 
 /// Like [`deploy`], but `query` selects the nodes that get a copy, as in `nodes=a,b` or `copies=1`.
-pub async fn deploy_to(cluster: &Cluster, node: &TestNode, name: &str, query: &str) -> PackageRef {
+pub(crate) async fn deploy_to(cluster: &Cluster, node: &TestNode, name: &str, query: &str) -> PackageRef {
     create_package(cluster, node, name, query, &[("app.jar", b"not read"), ("lib/dep.jar", b"dep")]).await
 }
 
 /// Creates version 1.0.0 of a package through `node`. `files` has the path and the content of each file.
-pub async fn create_package(
+pub(crate) async fn create_package(
     cluster: &Cluster,
     node: &TestNode,
     name: &str,

@@ -24,14 +24,14 @@ use super::trap::TrapKv;
 use crate::common::{Cluster, TestNode, fake_main, spec, unit};
 
 /// A node with its own Tokio runtime. Shutting that runtime down kills the node without letting it clean up.
-pub struct KillableNode {
+pub(crate) struct KillableNode {
     pub kv: Arc<TrapKv>,
     runtime: Option<Runtime>,
     pub node: TestNode,
 }
 
 impl KillableNode {
-    pub async fn start(cluster: &Cluster, name: &str) -> Self {
+    pub(crate) async fn start(cluster: &Cluster, name: &str) -> Self {
         let kv = Arc::new(TrapKv::new(cluster.kv.clone()));
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let options = cluster.options(name);
@@ -57,12 +57,12 @@ impl KillableNode {
         Target { transport: Transport::plain(), address: self.node.node.address().to_string() }
     }
 
-    pub fn disk(&self) -> Disk<'_> {
+    pub(crate) fn disk(&self) -> Disk<'_> {
         Disk { node: &self.node.name, work_dir: &self.node.work_dir }
     }
 
     /// Kills the node, and revokes its lease as if the lease had expired.
-    pub fn kill(&mut self, cluster: &Cluster) {
+    pub(crate) fn kill(&mut self, cluster: &Cluster) {
         let lease = self.node.node.session().borrow().as_ref().map(|session| session.lease);
         self.kv.die();
         if let Some(runtime) = self.runtime.take() {
@@ -84,7 +84,7 @@ impl Drop for KillableNode {
 }
 
 /// A cluster of two nodes: `a` coordinates the operation, and `b` is its target.
-pub struct Fixture {
+pub(crate) struct Fixture {
     pub cluster: Cluster,
     pub coordinator: KillableNode,
     pub target_node: KillableNode,
@@ -94,7 +94,7 @@ pub struct Fixture {
 
 impl Fixture {
     /// Starts the nodes, and creates the files or the package that `operation` requires.
-    pub async fn new(operation: Operation) -> Self {
+    pub(crate) async fn new(operation: Operation) -> Self {
         let cluster = Cluster::new().await;
         let (coordinator, target_node) =
             (KillableNode::start(&cluster, "a").await, KillableNode::start(&cluster, "b").await);
@@ -121,7 +121,7 @@ impl Fixture {
     }
 
     /// Returns the node that `process` names. `Leader` is not a node, and no crash point pauses it.
-    pub fn node(&mut self, process: Process) -> &mut KillableNode {
+    pub(crate) fn node(&mut self, process: Process) -> &mut KillableNode {
         match process {
             Coordinator => &mut self.coordinator,
             TargetNode | Leader => &mut self.target_node,
@@ -129,7 +129,7 @@ impl Fixture {
     }
 
     /// Starts the operation without waiting for its result.
-    pub async fn start_operation(&mut self, operation: Operation) {
+    pub(crate) async fn start_operation(&mut self, operation: Operation) {
         let app = unit("app");
         match operation {
             Create => drop(tokio::spawn(client::create(app, self.coordinator.endpoint()))),
@@ -153,18 +153,18 @@ impl Fixture {
     }
 
     /// Asks the target node to fetch the package.
-    pub fn pull(&self) {
+    pub(crate) fn pull(&self) {
         drop(tokio::spawn(client::post(unit("app"), self.target_node.endpoint(), "/pull")));
     }
 
     /// Cancels the job that pins the package, if there is one.
-    pub async fn unpin(&mut self) {
+    pub(crate) async fn unpin(&mut self) {
         if let Some(job) = self.pinned.take() {
             self.cluster.cancel(&job).await;
         }
     }
 
-    pub async fn create_again(&self) -> Result<(), String> {
+    pub(crate) async fn create_again(&self) -> Result<(), String> {
         client::create_again(&unit("app"), &self.coordinator.endpoint()).await
     }
 
@@ -174,7 +174,7 @@ impl Fixture {
         view.get(&UnitKey::new(&unit("app"))).unwrap().map(|found| found.op.clone())
     }
 
-    pub fn is_settled(&self) -> bool {
+    pub(crate) fn is_settled(&self) -> bool {
         checks::is_settled(&self.view(), &unit("app"))
     }
 
@@ -195,7 +195,7 @@ impl Fixture {
     }
 
     /// Reconciles until `condition` holds. On a timeout, the error lists all records and files.
-    pub async fn until(
+    pub(crate) async fn until(
         &self,
         what: &str,
         roll_back: bool,
@@ -220,11 +220,11 @@ impl Fixture {
         [&self.coordinator, &self.target_node].map(KillableNode::disk)
     }
 
-    pub fn is_everywhere(&self) -> bool {
+    pub(crate) fn is_everywhere(&self) -> bool {
         checks::is_everywhere(&self.view(), &unit("app"), &self.disks())
     }
 
-    pub fn is_nowhere(&self, operation: Operation) -> bool {
+    pub(crate) fn is_nowhere(&self, operation: Operation) -> bool {
         checks::is_nowhere(&self.view(), operation, &self.disks())
     }
 }

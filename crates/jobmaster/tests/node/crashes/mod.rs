@@ -9,7 +9,7 @@
 //! Crashes between two disk operations of one node are tested in `icp_store`.
 
 mod checks;
-pub mod client;
+pub(crate) mod client;
 mod fixture;
 mod points;
 mod trap;

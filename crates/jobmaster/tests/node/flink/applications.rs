@@ -20,7 +20,7 @@ use super::fake::processes::Processes;
 use crate::common::{Cluster, NO_QUERY, create_package};
 
 /// Starts a node with 8 slots and a fake Flink installation. The deployment is not applied yet.
-pub async fn start() -> (Orders, Arc<Processes>) {
+pub(crate) async fn start() -> (Orders, Arc<Processes>) {
     start_with_watchdog(Duration::from_secs(180)).await
 }
 
@@ -54,7 +54,7 @@ async fn start_with_watchdog(limit: Duration) -> (Orders, Arc<Processes>) {
 }
 
 /// Waits until the application's live processes are exactly `names`.
-pub async fn until_processes(processes: &Processes, job: &JobId, names: &[&str]) {
+pub(crate) async fn until_processes(processes: &Processes, job: &JobId, names: &[&str]) {
     until_is("the processes", async || processes.of(job), |live| live == names).await;
 }
 

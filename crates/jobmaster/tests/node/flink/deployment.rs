@@ -41,7 +41,7 @@ fn all_namespaces() -> Scope {
 }
 
 /// Polls until `probe` returns a value.
-pub async fn until<T>(what: &str, mut probe: impl AsyncFnMut() -> Result<T, String>) -> T {
+pub(crate) async fn until<T>(what: &str, mut probe: impl AsyncFnMut() -> Result<T, String>) -> T {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         match probe().await {
@@ -53,7 +53,7 @@ pub async fn until<T>(what: &str, mut probe: impl AsyncFnMut() -> Result<T, Stri
 }
 
 /// Polls `read` until its result satisfies `is_wanted`, and returns that result.
-pub async fn until_is<T: std::fmt::Debug>(
+pub(crate) async fn until_is<T: std::fmt::Debug>(
     what: &str,
     read: impl AsyncFn() -> T,
     is_wanted: impl Fn(&T) -> bool,
@@ -66,7 +66,7 @@ pub async fn until_is<T: std::fmt::Debug>(
 }
 
 /// Returns the settings of a job that takes checkpoints into `dir`.
-pub fn settings(dir: &Path) -> BTreeMap<String, String> {
+pub(crate) fn settings(dir: &Path) -> BTreeMap<String, String> {
     let checkpoints = format!("file://{}/checkpoints", dir.display());
     let pairs = [
         ("execution.checkpointing.interval", "1s"),
@@ -79,7 +79,7 @@ pub fn settings(dir: &Path) -> BTreeMap<String, String> {
 }
 
 /// The deployment `orders`, with its store and its node. Changes to `policy` and `run` take effect at the next `apply`.
-pub struct Orders {
+pub(crate) struct Orders {
     pub cluster: Cluster,
     pub node: TestNode,
     options: NodeOptions,
@@ -89,7 +89,7 @@ pub struct Orders {
 
 impl Orders {
     /// Starts a node that has `jar` as a package. Nothing is applied yet.
-    pub async fn new(cluster: Cluster, jar: &[u8], configure: impl FnOnce(&mut NodeOptions)) -> Self {
+    pub(crate) async fn new(cluster: Cluster, jar: &[u8], configure: impl FnOnce(&mut NodeOptions)) -> Self {
         let mut options = cluster.options("a");
         options.host.flink_sample_interval = Duration::from_secs(2);
         options.host.flink_forgotten_after = Duration::from_secs(1);
@@ -119,21 +119,21 @@ impl Orders {
         Self { cluster, node, options, policy, run }
     }
 
-    pub fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.cluster.dir.path().join(name)
     }
 
     /// Writes `command` to the job's control file. `fail` makes a task throw, and `hang` makes it block. The fake Flink
     /// also knows `step-clock-back`, which sets its clock back by an hour.
-    pub fn inject_fault(&self, command: &str) {
+    pub(crate) fn inject_fault(&self, command: &str) {
         fs::write(self.path("control"), command).unwrap();
     }
 
-    pub fn clear_fault(&self) {
+    pub(crate) fn clear_fault(&self) {
         fs::write(self.path("control"), "").unwrap();
     }
 
-    pub async fn second_node(&self) -> TestNode {
+    pub(crate) async fn second_node(&self) -> TestNode {
         let mut options = NodeOptions { name: "b".into(), ..self.options.clone() };
         options.host.work_dir = self.path("b");
         options.host.listen_node = Some(testkit::own_port());
@@ -141,12 +141,12 @@ impl Orders {
     }
 
     /// Requests a change of the deployment, without waiting for its effect.
-    pub async fn request(&self, change: Change) {
+    pub(crate) async fn request(&self, change: Change) {
         self.request_with_start(change, None).await;
     }
 
     /// Like [`Self::request`]. If `start` is given, the next job starts from that state.
-    pub async fn request_with_start(&self, change: Change, start: Option<StartFrom>) {
+    pub(crate) async fn request_with_start(&self, change: Change, start: Option<StartFrom>) {
         let mut request = ChangeRequest::new(NAME.into(), change, Actor::ANONYMOUS, rand::random(), now_ms());
         request.start = start;
         commit(&*self.cluster.kv, &all_namespaces(), |view| deployments::change(view, &request))
@@ -156,7 +156,7 @@ impl Orders {
 
     /// Returns a change that applies `policy` and `run`. `version` is a program argument, so a new version causes an
     /// upgrade.
-    pub fn change_to(&self, version: &str) -> Change {
+    pub(crate) fn change_to(&self, version: &str) -> Change {
         let mut run = self.run.clone();
         run.spec.args[1] = version.into();
         run.stated.program_args = Some(run.spec.args.clone());
@@ -165,18 +165,18 @@ impl Orders {
     }
 
     /// Applies `version`, waits until the deployment is running, and returns its job.
-    pub async fn apply(&self, version: &str) -> JobId {
+    pub(crate) async fn apply(&self, version: &str) -> JobId {
         self.request(self.change_to(version)).await;
         self.until_running().await
     }
 
-    pub async fn record(&self) -> Deployment {
+    pub(crate) async fn record(&self) -> Deployment {
         let key = DeploymentKey { name: NAME.into() };
         self.cluster.view(Scope::default().and_key(&key)).await.get(&key).unwrap().unwrap().value
     }
 
     /// Polls the deployment's record until `is_wanted` holds. On a timeout, the panic shows its events and its job.
-    pub async fn until(&self, what: &str, is_wanted: impl Fn(&Deployment) -> bool) -> Deployment {
+    pub(crate) async fn until(&self, what: &str, is_wanted: impl Fn(&Deployment) -> bool) -> Deployment {
         until(what, async || {
             let record = self.record().await;
             if is_wanted(&record) {
@@ -191,26 +191,26 @@ impl Orders {
         .await
     }
 
-    pub async fn until_status(&self, status: Status) -> Deployment {
+    pub(crate) async fn until_status(&self, status: Status) -> Deployment {
         self.until(status.as_str(), |record| record.status() == status).await
     }
 
-    pub async fn until_running(&self) -> JobId {
+    pub(crate) async fn until_running(&self) -> JobId {
         self.until_status(Status::Running).await.job().unwrap().clone()
     }
 
     /// Waits until another job has replaced `job` and is running. Returns the new job.
-    pub async fn until_replaced(&self, job: &JobId) -> JobId {
+    pub(crate) async fn until_replaced(&self, job: &JobId) -> JobId {
         self.until("another job", |record| record.job() != Some(job)).await;
         self.until_running().await
     }
 
-    pub async fn until_job(&self, job: &JobId, what: &str, is_wanted: impl Fn(&Job) -> bool) -> Job {
+    pub(crate) async fn until_job(&self, job: &JobId, what: &str, is_wanted: impl Fn(&Job) -> bool) -> Job {
         until_is(what, async || self.cluster.job(job).await.value, is_wanted).await
     }
 
     /// Waits until the node's latest metrics sample satisfies `is_wanted`. The node takes a sample every 2 s.
-    pub async fn until_sample(&self, what: &str, is_wanted: impl Fn(&Sample) -> bool) -> Sample {
+    pub(crate) async fn until_sample(&self, what: &str, is_wanted: impl Fn(&Sample) -> bool) -> Sample {
         let read = async || {
             let mut all: JobSamples =
                 serde_json::from_str(&self.node.get_body("/samples?after=0").await).unwrap();
@@ -219,7 +219,7 @@ impl Orders {
         until_is(what, read, |sample| sample.as_ref().is_some_and(&is_wanted)).await.unwrap()
     }
 
-    pub async fn request_savepoint(&self, job: &JobId) {
+    pub(crate) async fn request_savepoint(&self, job: &JobId) {
         let request = TakeSavepoint {
             job: job.clone(),
             id: rand::random::<u64>().to_string(),
@@ -231,18 +231,18 @@ impl Orders {
     }
 
     /// Returns the path of the savepoint that was last requested.
-    pub async fn until_savepoint(&self, job: &JobId) -> String {
+    pub(crate) async fn until_savepoint(&self, job: &JobId) -> String {
         let record = self.until_job(job, "the savepoint", |job| job.snapshots().pending().is_none()).await;
         let request = record.snapshots().requests.pop().unwrap();
         request.savepoint.unwrap_or_else(|| panic!("the savepoint failed: {:?}", request.error))
     }
 
-    pub async fn request_rescale(&self, job: &JobId, parallelism: u32) {
+    pub(crate) async fn request_rescale(&self, job: &JobId, parallelism: u32) {
         let request = RescaleRequest { operator: None, parallelism, user: None };
         commit(&*self.cluster.kv, &Scope::jobs(), |view| request_rescale(view, job, &request)).await.unwrap();
     }
 
-    pub async fn until_rescaled(&self, job: &JobId) -> Job {
+    pub(crate) async fn until_rescaled(&self, job: &JobId) -> Job {
         self.until_job(job, "the rescale", |job| {
             job.scaling().request.is_none() && !job.scaling().status.is_rescaling
         })
@@ -250,7 +250,7 @@ impl Orders {
     }
 
     /// Checks that the job `next` was started from the newest checkpoint that the job `ended` has left on the disk.
-    pub async fn assert_continues(&self, ended: &JobId, next: &JobId) {
+    pub(crate) async fn assert_continues(&self, ended: &JobId, next: &JobId) {
         let left =
             self.path(&format!("checkpoints/{ended}")).read_dir().unwrap().map(|entry| entry.unwrap().path());
         // A checkpoint's directory is `chk-<id>`.
@@ -260,7 +260,7 @@ impl Orders {
     }
 
     /// Ends the job, which would otherwise stay on a real cluster, and stops the node.
-    pub async fn end(self) {
+    pub(crate) async fn end(self) {
         let job = self.record().await.job().cloned();
         self.request(Change::ForceDelete).await;
         if let Some(job) = job {

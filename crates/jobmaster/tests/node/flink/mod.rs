@@ -13,7 +13,7 @@ mod applications;
 mod contract;
 mod deployment;
 mod election;
-pub mod fake;
+pub(crate) mod fake;
 mod faults;
 mod flink_main;
 mod main_outcomes;

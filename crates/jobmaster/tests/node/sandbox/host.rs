@@ -24,7 +24,7 @@ const UNPRIVILEGED_ID: u32 = 65533;
 
 /// The user that the node runs as.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NodeUser {
+pub(crate) enum NodeUser {
     Root,
     /// Root without the capabilities that a container withholds by default.
     ContainerRoot,
@@ -33,7 +33,7 @@ pub enum NodeUser {
 
 /// Reruns the calling test in a child process for each of `users` that this machine offers. Returns true in those
 /// children, which must run the test's body. Returns false in the parent, after all children have passed.
-pub fn runs_in_child_as(users: &[NodeUser]) -> bool {
+pub(crate) fn runs_in_child_as(users: &[NodeUser]) -> bool {
     if std::env::var_os(GUARD).is_some() {
         return true;
     }
@@ -85,19 +85,19 @@ pub fn runs_in_child_as(users: &[NodeUser]) -> bool {
 }
 
 /// Returns a descriptor that the node of a child process has inherited, and passes on to its guards.
-pub fn inherited_descriptor() -> String {
+pub(crate) fn inherited_descriptor() -> String {
     std::env::var(GUARD).unwrap()
 }
 
 /// Returns true if this host allows namespaces. It probes with `unshare`, so that a bug in the sandbox cannot cause a
 /// skip.
-pub fn allows_namespaces() -> bool {
+pub(crate) fn allows_namespaces() -> bool {
     let user = if geteuid().is_root() { "--mount" } else { "--map-root-user" };
     !testkit::lacks_namespaces(&["unshare", user, "--mount", "--pid", "--ipc", "--fork", "--mount-proc"])
 }
 
 /// Returns the version of the kernel's Landlock, or -1 if it has none.
-pub fn landlock_abi() -> libc::c_long {
+pub(crate) fn landlock_abi() -> libc::c_long {
     const LANDLOCK_CREATE_RULESET_VERSION: u32 = 1;
     // SAFETY: with this flag the call reads no memory.
     unsafe {
@@ -106,7 +106,7 @@ pub fn landlock_abi() -> libc::c_long {
 }
 
 /// Makes a system call unavailable to all threads of this process, and to their children.
-pub fn deny_call(number: libc::c_long) {
+pub(crate) fn deny_call(number: libc::c_long) {
     use libc::{BPF_ABS, BPF_JEQ, BPF_JMP, BPF_LD, BPF_RET, BPF_W};
 
     let step = |code: u32, skip_if_false, operand| libc::sock_filter {
@@ -130,14 +130,14 @@ pub fn deny_call(number: libc::c_long) {
 }
 
 /// A cluster whose directory has `shared/`, which jobs can write to, and a `java` that runs its argument as a script.
-pub struct Host {
+pub(crate) struct Host {
     pub cluster: Cluster,
     /// The cluster's directory, which scripts know as `$TOP`.
     pub top: PathBuf,
 }
 
 impl Host {
-    pub async fn new() -> Self {
+    pub(crate) async fn new() -> Self {
         let cluster = Cluster::new().await;
         let host = Self { top: cluster.dir.path().canonicalize().unwrap(), cluster };
         // This `java` skips the JVM options, and evaluates the argument after `-cp CLASS_PATH CLASS`.
@@ -149,7 +149,7 @@ impl Host {
     }
 
     /// Writes a file below the cluster's directory, and returns its path.
-    pub fn write(&self, name: &str, content: &str, mode: u32) -> PathBuf {
+    pub(crate) fn write(&self, name: &str, content: &str, mode: u32) -> PathBuf {
         let path = self.top.join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(&path, content).unwrap();
@@ -157,12 +157,12 @@ impl Host {
         path
     }
 
-    pub fn path(&self, name: &str) -> String {
+    pub(crate) fn path(&self, name: &str) -> String {
         self.top.join(name).display().to_string()
     }
 
     /// Returns the options of node `a`, which requires the full sandbox.
-    pub fn options(&self) -> NodeOptions {
+    pub(crate) fn options(&self) -> NodeOptions {
         let mut options = self.cluster.options("a");
         if let Ok(descriptor) = std::env::var(GUARD) {
             options.guard = vec![format!("/proc/self/fd/{descriptor}").into()];
@@ -174,7 +174,7 @@ impl Host {
     }
 
     /// Starts node `a`, and returns it with a package.
-    pub async fn start(&self, options: NodeOptions) -> (TestNode, PackageRef) {
+    pub(crate) async fn start(&self, options: NodeOptions) -> (TestNode, PackageRef) {
         // Upload the package through a node without TLS on the same work directory, because `options` may enable TLS.
         let plain = self.cluster.node("a").await;
         let program = deploy(&self.cluster, &plain, "app").await;
@@ -183,20 +183,20 @@ impl Host {
     }
 
     /// Starts a script, in which `$TOP` is the cluster's directory and `await FILE` waits for a file of `shared/`.
-    pub async fn submit(&self, program: &PackageRef, script: &str) -> JobId {
+    pub(crate) async fn submit(&self, program: &PackageRef, script: &str) -> JobId {
         let wait = "await() { until [ -e $TOP/shared/$1 ]; do sleep 0.02; done; }";
         let script = format!("TOP={}; {wait}; {script}", self.top.display());
         self.cluster.admit(spec(program, "Script", &[&script])).await
     }
 
     /// Waits until a job has created the file `shared/<name>`.
-    pub async fn until_shared(&self, name: &str) {
+    pub(crate) async fn until_shared(&self, name: &str) {
         let path = self.top.join("shared").join(name);
         self.cluster.until_true(name, Scope::jobs(), |_| path.exists()).await;
     }
 
     /// Returns the stdout of a job that finishes.
-    pub async fn output(&self, node: &TestNode, job: &JobId) -> String {
+    pub(crate) async fn output(&self, node: &TestNode, job: &JobId) -> String {
         let (state, exit, _) = self.cluster.until_ended(job).await;
         let output = logs::last_lines(&node.work_dir.join(format!("jobs/{job}/1")), "stdout", usize::MAX);
         assert_eq!(state, JobState::Finished, "{exit:?}\n{output}");
@@ -204,7 +204,7 @@ impl Host {
     }
 
     /// Runs `prelude`, then checks in the same job that each command of `allowed` succeeds and each of `denied` fails.
-    pub async fn check(
+    pub(crate) async fn check(
         &self,
         node: &TestNode,
         program: &PackageRef,
@@ -225,7 +225,7 @@ impl Host {
     }
 
     /// Returns the warning in the record of node `a`.
-    pub async fn warning(&self) -> Option<String> {
+    pub(crate) async fn warning(&self) -> Option<String> {
         let servers = records::nodes::live_servers(&self.cluster.view(Scope::nodes()).await).unwrap();
         let (_, record) = &servers[0];
         record.extra.get("isolation_warning").map(|text| text.as_str().unwrap().to_owned())

@@ -10,7 +10,7 @@ use crate::http::HttpResponse;
 use crate::rig::within;
 
 /// One request, whose body stays open until [`Exchange::finish`].
-pub struct Exchange {
+pub(crate) struct Exchange {
     stream: BufReader<TcpStream>,
     /// The response's head, in lower case.
     pub head: String,
@@ -18,12 +18,12 @@ pub struct Exchange {
 
 impl Exchange {
     /// Connects and sends the request head.
-    pub async fn open(addr: SocketAddr, method_and_path: &str) -> Self {
+    pub(crate) async fn open(addr: SocketAddr, method_and_path: &str) -> Self {
         Self::open_with_headers(addr, method_and_path, "").await
     }
 
     /// Like [`Self::open`], with extra headers. Each line in `headers` must end with CRLF.
-    pub async fn open_with_headers(addr: SocketAddr, method_and_path: &str, headers: &str) -> Self {
+    pub(crate) async fn open_with_headers(addr: SocketAddr, method_and_path: &str, headers: &str) -> Self {
         let host = if headers.contains("host:") { "" } else { "host: localhost\r\n" };
         let head = format!("{method_and_path} HTTP/1.1\r\n{host}transfer-encoding: chunked\r\n{headers}\r\n");
         let mut stream = BufReader::new(TcpStream::connect(addr).await.unwrap());
@@ -32,11 +32,11 @@ impl Exchange {
     }
 
     /// Sends a whole request to a route.
-    pub async fn post(addr: SocketAddr, route: &str, body: &str) -> Self {
+    pub(crate) async fn post(addr: SocketAddr, route: &str, body: &str) -> Self {
         Self::post_with_headers(addr, route, "", body).await
     }
 
-    pub async fn post_with_headers(addr: SocketAddr, route: &str, headers: &str, body: &str) -> Self {
+    pub(crate) async fn post_with_headers(addr: SocketAddr, route: &str, headers: &str, body: &str) -> Self {
         let mut exchange = Self::open_with_headers(addr, &format!("POST /v3/{route}"), headers).await;
         if !body.is_empty() {
             exchange.send(body).await;
@@ -46,17 +46,17 @@ impl Exchange {
     }
 
     /// Sends one chunk of the request body.
-    pub async fn send(&mut self, text: &str) {
+    pub(crate) async fn send(&mut self, text: &str) {
         self.stream.write_all(format!("{:x}\r\n{text}\r\n", text.len()).as_bytes()).await.unwrap();
     }
 
     /// Ends the request body with an empty chunk.
-    pub async fn finish(&mut self) {
+    pub(crate) async fn finish(&mut self) {
         self.send("").await;
     }
 
     /// Waits for the response's head and returns the status code.
-    pub async fn status(&mut self) -> u16 {
+    pub(crate) async fn status(&mut self) -> u16 {
         while !self.head.ends_with("\r\n\r\n") {
             let line = self.line().await;
             self.head += &line.to_lowercase();
@@ -65,14 +65,14 @@ impl Exchange {
     }
 
     /// Parses the next chunk as one message, as the Python client etcd3gw does. Returns null at the end of the response.
-    pub async fn message(&mut self) -> Value {
+    pub(crate) async fn message(&mut self) -> Value {
         let chunk = self.chunk().await;
         assert!(chunk.is_empty() || chunk.ends_with('\n'), "a chunk of {} bytes is not a line", chunk.len());
         if chunk.is_empty() { Value::Null } else { serde_json::from_str(&chunk).unwrap() }
     }
 
     /// Returns the status and the whole body.
-    pub async fn text(mut self) -> HttpResponse {
+    pub(crate) async fn text(mut self) -> HttpResponse {
         let status = self.status().await;
         if let Some(length) = self.head.lines().find_map(|line| line.strip_prefix("content-length: ")) {
             let length = length.parse().unwrap();
@@ -87,7 +87,7 @@ impl Exchange {
         }
     }
 
-    pub async fn json(self) -> HttpResponse<Value> {
+    pub(crate) async fn json(self) -> HttpResponse<Value> {
         let HttpResponse { status, body: text } = self.text().await;
         HttpResponse { status, body: serde_json::from_str(&text).expect(&text) }
     }
@@ -118,6 +118,6 @@ impl Exchange {
 }
 
 /// Calls a route, and returns the status and the JSON body.
-pub async fn post(addr: SocketAddr, route: &str, body: &str) -> HttpResponse<Value> {
+pub(crate) async fn post(addr: SocketAddr, route: &str, body: &str) -> HttpResponse<Value> {
     Exchange::post(addr, route, body).await.json().await
 }

@@ -2,7 +2,7 @@
 //!
 //! Keys and values in JSON bodies are in base64: `aw==` is `k`, `dg==` is `v`, and `AA==` is the zero byte.
 
-pub mod client;
+pub(crate) mod client;
 mod streams;
 
 use std::net::SocketAddr;

@@ -106,7 +106,7 @@ async fn stream(
     Ok(Response::new(all))
 }
 
-pub async fn run_cases(transcript: &mut Transcript) {
+pub(crate) async fn run_cases(transcript: &mut Transcript) {
     let mut kv = KvClient::new(transcript.channel.clone());
     for key in ["k1", "k2", "k3", "k4", "k5"] {
         kv.put(pb::PutRequest { key: key.into(), value: "v".into(), ..Default::default() }).await.unwrap();
@@ -139,7 +139,7 @@ pub async fn run_cases(transcript: &mut Transcript) {
 }
 
 /// Repeats the valid range request, to show that the server still works after all other cases.
-pub async fn run_final_read(transcript: &mut Transcript) {
+pub(crate) async fn run_final_read(transcript: &mut Transcript) {
     let mut kv = KvClient::new(transcript.channel.clone());
     let request = pb::RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
     transcript.record("Range: at the end".to_owned(), kv.range(request), show_range).await;

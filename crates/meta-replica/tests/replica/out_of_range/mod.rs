@@ -41,14 +41,14 @@ const BAD_URL: &str = "InvalidArgument: etcdserver: given member URLs are invali
 const BAD_ALARM_TYPE: &str = "InvalidArgument: metastore: invalid alarm type: use NOSPACE or CORRUPT";
 
 /// A connection to the server under test, and the name and response of each case so far.
-pub struct Transcript {
+pub(crate) struct Transcript {
     channel: Channel,
     lines: Vec<(String, String)>,
 }
 
 impl Transcript {
     /// Awaits `call` and records its outcome under `case`: the error's code and message, or `show(response)`.
-    pub async fn record<T>(
+    pub(crate) async fn record<T>(
         &mut self,
         case: String,
         call: impl Future<Output = Result<Response<T>, Status>>,
@@ -64,7 +64,7 @@ impl Transcript {
 }
 
 /// The `show` function for a case in which only success or the error is compared.
-pub fn no_details<T>(_response: T) -> String {
+pub(crate) fn no_details<T>(_response: T) -> String {
     String::new()
 }
 

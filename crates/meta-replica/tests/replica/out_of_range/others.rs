@@ -41,7 +41,7 @@ const CORRUPT: i32 = 2;
 /// The wire value of the downgrade action that only validates the version. The valid actions are 0 to 2.
 const VALIDATE: i32 = 0;
 
-pub async fn run_cases(transcript: &mut Transcript) {
+pub(crate) async fn run_cases(transcript: &mut Transcript) {
     leases(transcript).await;
     members(transcript).await;
     maintenance(transcript).await;
@@ -156,7 +156,7 @@ async fn maintenance(transcript: &mut Transcript) {
 
 /// Runs the cases that are not sent to etcd, because etcd wrongly accepts them or crashes. Their expected
 /// responses are in `INTENDED_DIFFERENCES` in `mod.rs`.
-pub async fn run_replica_only_cases(transcript: &mut Transcript) {
+pub(crate) async fn run_replica_only_cases(transcript: &mut Transcript) {
     let mut cluster = ClusterClient::new(transcript.channel.clone());
     for url in URLS_THAT_ETCD_ACCEPTS {
         let add = pb::MemberAddRequest { peer_ur_ls: vec![(*url).to_owned()], is_learner: true };

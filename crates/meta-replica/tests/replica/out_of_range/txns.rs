@@ -146,7 +146,7 @@ fn operations() -> Vec<(&'static str, pb::TxnRequest)> {
     ]
 }
 
-pub async fn run_cases(transcript: &mut Transcript) {
+pub(crate) async fn run_cases(transcript: &mut Transcript) {
     let mut kv = KvClient::new(transcript.channel.clone());
     for (case, txn) in comparisons().into_iter().chain(operations()) {
         let show =
@@ -156,7 +156,7 @@ pub async fn run_cases(transcript: &mut Transcript) {
 }
 
 /// Runs a case that is not sent to etcd. The error message names every nesting level, so a short one is recorded instead.
-pub async fn run_replica_only_cases(transcript: &mut Transcript) {
+pub(crate) async fn run_replica_only_cases(transcript: &mut Transcript) {
     let mut kv = KvClient::new(transcript.channel.clone());
     let call = async {
         kv.txn(nested_to_depth(1000)).await.map_err(|status| Status::new(status.code(), "too deep"))

@@ -43,7 +43,7 @@ fn cancel(watch_id: i64) -> RequestUnion {
     RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id })
 }
 
-pub async fn run_cases(transcript: &mut Transcript) {
+pub(crate) async fn run_cases(transcript: &mut Transcript) {
     let mut cases: Vec<_> =
         CREATES.iter().map(|(case, change)| (format!("create: {case}"), Some(create(*change)))).collect();
     let cancels = [0, -1, 99, i64::MIN, i64::MAX].map(|id| (format!("cancel: id {id}"), Some(cancel(id))));

@@ -19,13 +19,13 @@ use testkit::{eventually, pki::TestPki};
 
 use crate::{test_cluster::TIMEOUT, user::closed_port};
 
-pub const BUCKET: &str = "backups";
+pub(crate) const BUCKET: &str = "backups";
 /// `metactl` is not told this region, so it has to find it, and MinIO verifies the signatures that it makes for it.
 const REGION: &str = "eu-west-1";
 const USER: &str = "operator";
 const PASSWORD: &str = "not-a-real-secret";
 
-pub struct Minio {
+pub(crate) struct Minio {
     process: Child,
     pub address: String,
     /// The variables with which `metactl` reaches this server.
@@ -38,7 +38,7 @@ pub struct Minio {
 
 impl Minio {
     /// Starts a server with one empty bucket. With a `pki`, it serves TLS.
-    pub fn start(pki: Option<&TestPki>) -> Self {
+    pub(crate) fn start(pki: Option<&TestPki>) -> Self {
         let (dir, address) = (tempfile::tempdir().unwrap(), closed_port());
         fs::create_dir_all(dir.path().join("data").join(BUCKET)).unwrap();
         let url = format!("{}://{address}", if pki.is_some() { "https" } else { "http" });
@@ -83,7 +83,7 @@ impl Minio {
     }
 
     /// Returns the keys below a prefix, each with its modification time and ETag.
-    pub fn list(&self, prefix: &str) -> BTreeMap<String, String> {
+    pub(crate) fn list(&self, prefix: &str) -> BTreeMap<String, String> {
         let listed = self.client.list(Some(&prefix.into()));
         let stamps = listed.map_ok(|object| {
             (object.location.to_string(), format!("{} {:?}", object.last_modified, object.e_tag))
@@ -91,28 +91,28 @@ impl Minio {
         self.runtime.block_on(stamps.try_collect()).unwrap()
     }
 
-    pub fn get(&self, key: &str) -> Vec<u8> {
+    pub(crate) fn get(&self, key: &str) -> Vec<u8> {
         self.runtime.block_on(async { self.client.get(&key.into()).await?.bytes().await }).unwrap().to_vec()
     }
 
-    pub fn put(&self, key: &str, content: &[u8]) {
+    pub(crate) fn put(&self, key: &str, content: &[u8]) {
         self.runtime.block_on(self.client.put(&key.into(), content.to_vec().into())).unwrap();
     }
 
     /// Writes an object that is listed like any other, but is encrypted with a key that no reader has. Needs TLS.
-    pub fn put_with_lost_key(&self, key: &str, content: &[u8]) {
+    pub(crate) fn put_with_lost_key(&self, key: &str, content: &[u8]) {
         let zero_key_base64 = "A".repeat(43) + "=";
         let client = self.settings.clone().with_ssec_encryption(zero_key_base64).build().unwrap();
         self.runtime.block_on(client.put(&key.into(), content.to_vec().into())).unwrap();
     }
 
-    pub fn delete(&self, key: &str) {
+    pub(crate) fn delete(&self, key: &str) {
         self.runtime.block_on(self.client.delete(&key.into())).unwrap();
     }
 
     /// Starts a proxy that stops forwarding a connection after `limit` bytes from the client. Returns its URL, and a
     /// channel that receives each stalled connection, still open.
-    pub fn stalling_proxy(&self, limit: u64) -> (String, mpsc::Receiver<TcpStream>) {
+    pub(crate) fn stalling_proxy(&self, limit: u64) -> (String, mpsc::Receiver<TcpStream>) {
         let listener = TcpListener::bind(testkit::own_port()).unwrap();
         let address = self.address.clone();
         let url = format!("http://{}", listener.local_addr().unwrap());

@@ -25,18 +25,18 @@ use crate::test_cluster::{TIMEOUT, TestCluster};
 
 /// A node with its own Tokio runtime, so that all its tasks can be ended at once. By default its lease outlasts every
 /// test, so the node stays registered until the lease is revoked.
-pub struct KillableNode {
+pub(crate) struct KillableNode {
     runtime: Option<Runtime>,
     lease: LeaseId,
     _node: Node,
 }
 
 impl KillableNode {
-    pub async fn start(cluster: &TestCluster, name: &str) -> Self {
+    pub(crate) async fn start(cluster: &TestCluster, name: &str) -> Self {
         Self::with_lease(cluster, name, Duration::from_secs(600)).await
     }
 
-    pub async fn with_lease(cluster: &TestCluster, name: &str, ttl: Duration) -> Self {
+    pub(crate) async fn with_lease(cluster: &TestCluster, name: &str, ttl: Duration) -> Self {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let (mut options, connect) = cluster.node_setup(name);
         options.lease = ttl;
@@ -53,13 +53,13 @@ impl KillableNode {
     }
 
     /// Ends all of the node's tasks and closes its sockets. It stays registered.
-    pub async fn crash(&mut self) {
+    pub(crate) async fn crash(&mut self) {
         let runtime = self.runtime.take();
         tokio::task::spawn_blocking(move || drop(runtime)).await.unwrap();
     }
 
     /// Crashes the node and revokes its lease.
-    pub async fn kill(&mut self, cluster: &TestCluster) {
+    pub(crate) async fn kill(&mut self, cluster: &TestCluster) {
         self.crash().await;
         cluster.kv.lease_revoke(self.lease).await.unwrap();
     }
@@ -74,7 +74,7 @@ impl Drop for KillableNode {
 }
 
 /// A TCP proxy that stops forwarding a connection, but keeps it open, after a given number of bytes from the client.
-pub struct StallingProxy {
+pub(crate) struct StallingProxy {
     pub url: String,
     /// The bytes that were forwarded from clients.
     pub forwarded: Arc<AtomicU64>,
@@ -83,7 +83,7 @@ pub struct StallingProxy {
 }
 
 impl StallingProxy {
-    pub async fn start(target: SocketAddr, limit: u64) -> Self {
+    pub(crate) async fn start(target: SocketAddr, limit: u64) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("https://{}", listener.local_addr().unwrap());
         let (forwarded, close) = (Arc::new(AtomicU64::new(0)), CancellationToken::new());

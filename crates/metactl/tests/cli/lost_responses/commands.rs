@@ -4,7 +4,7 @@ use Recovery::{Repeats, Reports, Resends};
 
 /// What a command does after it has lost a response.
 #[derive(Clone, Copy, PartialEq)]
-pub enum Recovery {
+pub(crate) enum Recovery {
     /// It sends the request again. If that fails, it says that the command is safe to repeat.
     Repeats,
     /// It sends its transaction to the store again. If that fails, it names a command that shows the outcome.
@@ -15,7 +15,7 @@ pub enum Recovery {
 
 /// The commands, in order: each needs the effects of those before it. The runs require a label that no node has, so they
 /// stay active. The node `gone` has stopped. `Scene::expand` replaces the words in capitals.
-pub const COMMANDS: &[(&str, Recovery)] = &[
+pub(crate) const COMMANDS: &[(&str, Recovery)] = &[
     ("node cordon n2", Resends),
     ("node drain n2", Resends),
     ("node uncordon n2", Resends),

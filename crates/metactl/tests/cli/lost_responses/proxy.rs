@@ -17,7 +17,7 @@ use crate::test_cluster::TestCluster;
 
 /// What the proxy does with the next write request.
 #[derive(Clone, Copy, PartialEq)]
-pub enum Fault {
+pub(crate) enum Fault {
     None,
     /// Forwards one request, and replaces its successful response with a 502.
     LoseResponse,
@@ -28,7 +28,7 @@ pub enum Fault {
 }
 
 #[derive(Clone)]
-pub struct Proxy {
+pub(crate) struct Proxy {
     dispatcher: String,
     http: reqwest::Client,
     store: tonic::transport::Channel,
@@ -36,7 +36,7 @@ pub struct Proxy {
     fault: Arc<Mutex<(Fault, &'static str)>>,
 }
 
-pub async fn serve(router: Router) -> SocketAddr {
+pub(crate) async fn serve(router: Router) -> SocketAddr {
     let listener = tokio::net::TcpListener::bind(testkit::own_port()).await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move { axum::serve(listener, router).await });
@@ -45,14 +45,14 @@ pub async fn serve(router: Router) -> SocketAddr {
 
 impl Proxy {
     /// Returns the proxy and its address, which serves both the REST API and gRPC without TLS, as the administrator.
-    pub async fn start(cluster: &TestCluster) -> (Self, SocketAddr) {
+    pub(crate) async fn start(cluster: &TestCluster) -> (Self, SocketAddr) {
         let fault = Arc::new(Mutex::new((Fault::None, "")));
         let proxy = Self { dispatcher: cluster.url(), http: cluster.http(), store: cluster.channel(), fault };
         (proxy.clone(), serve(Router::new().fallback(forward).with_state(proxy)).await)
     }
 
     /// Sets the fault for the writes whose path contains `route`. Returns the fault that it replaces.
-    pub fn inject(&self, fault: Fault, route: &'static str) -> Fault {
+    pub(crate) fn inject(&self, fault: Fault, route: &'static str) -> Fault {
         std::mem::replace(&mut *self.fault.lock().unwrap(), (fault, route)).0
     }
 

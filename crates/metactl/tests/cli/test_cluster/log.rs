@@ -40,13 +40,13 @@ impl Write for Writer {
 }
 
 /// The log of the current runtime. It is checked when it is dropped.
-pub struct Log {
+pub(crate) struct Log {
     runtime: Id,
     pub faults: OwnFaults,
 }
 
 impl Log {
-    pub fn start() -> Self {
+    pub(crate) fn start() -> Self {
         let runtime = Handle::current().id();
         LOGS.lock().unwrap().entry(runtime).or_default();
         Self { runtime, faults: OwnFaults::default() }

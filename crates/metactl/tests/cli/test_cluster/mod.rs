@@ -31,13 +31,13 @@ use self::log::Log;
 use crate::lone;
 
 /// The longest wait for any condition.
-pub const TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A free port on 127.0.0.1, the address in the certificates. TLS keeps the clients of other tests out.
 const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 /// A replica `r1` and a dispatcher `d1`. The test owns any nodes that it starts.
-pub struct TestCluster {
+pub(crate) struct TestCluster {
     pub dir: tempfile::TempDir,
     pub replica: Replica,
     /// The administrator's client.
@@ -52,7 +52,7 @@ pub struct TestCluster {
 
 /// The exit code and the output of a command.
 #[derive(Debug)]
-pub struct CommandResult {
+pub(crate) struct CommandResult {
     pub code: i32,
     pub stdout: String,
     pub stderr: String,
@@ -67,12 +67,12 @@ impl From<Output> for CommandResult {
 }
 
 impl TestCluster {
-    pub async fn start() -> Self {
+    pub(crate) async fn start() -> Self {
         Self::start_with(|_| ()).await
     }
 
     /// Like [`Self::start`], but `change` edits the dispatcher's options first.
-    pub async fn start_with(change: impl FnOnce(&mut DispatcherOptions)) -> Self {
+    pub(crate) async fn start_with(change: impl FnOnce(&mut DispatcherOptions)) -> Self {
         let (pki, log) = (TestPki::new(), Log::start());
         // Permits the log line about the disabled sandbox. The string only documents the reason.
         log.faults.runs_without_sandbox("this binary cannot act as a job guard");
@@ -111,7 +111,7 @@ impl TestCluster {
     }
 
     /// Issues a node's certificate. Returns its options, and a function that connects it in the current runtime.
-    pub fn node_setup(&self, name: &str) -> (NodeOptions, impl FnOnce() -> Arc<dyn Kv> + use<>) {
+    pub(crate) fn node_setup(&self, name: &str) -> (NodeOptions, impl FnOnce() -> Arc<dyn Kv> + use<>) {
         let cert = self.pki.issue(name, Some(Role::Node));
         let host = HostConfig {
             security: security(&self.pki, &cert),
@@ -127,7 +127,7 @@ impl TestCluster {
     }
 
     /// Starts a node with one slot, and waits until it has registered.
-    pub async fn start_node(&self, name: &str) -> (Node, Shutdown) {
+    pub(crate) async fn start_node(&self, name: &str) -> (Node, Shutdown) {
         let (options, connect) = self.node_setup(name);
         let shutdown = Shutdown::new();
         let node = Node::start(connect(), options, shutdown.clone()).await.unwrap();
@@ -137,56 +137,56 @@ impl TestCluster {
     }
 
     /// Returns the path of a file of the package `lib:1.0` on a node's disk.
-    pub fn package_file(&self, node: &str, path: &str) -> PathBuf {
+    pub(crate) fn package_file(&self, node: &str, path: &str) -> PathBuf {
         self.dir.path().join(node).join("icp/lib/1.0").join(path)
     }
 
     /// The flags with which `metactl` acts as the administrator.
-    pub fn credential(&self) -> String {
+    pub(crate) fn credential(&self) -> String {
         let ca = self.pki.ca_file();
         let TestCert { cert, key } = &self.admin;
         format!("--cacert {} --cert {} --key {}", ca.display(), cert.display(), key.display())
     }
 
     /// The flags with which the administrator uses the store.
-    pub fn via_store(&self) -> String {
+    pub(crate) fn via_store(&self) -> String {
         format!("{} --endpoints {}", self.credential(), self.replica.client_addr())
     }
 
     /// The flags with which the administrator uses only the dispatcher.
-    pub fn via_dispatcher(&self) -> String {
+    pub(crate) fn via_dispatcher(&self) -> String {
         format!("{} --dispatcher {}", self.credential(), self.url())
     }
 
     /// The dispatcher's URL.
-    pub fn url(&self) -> String {
+    pub(crate) fn url(&self) -> String {
         format!("https://{}", self.dispatcher.rest_address)
     }
 
     /// The administrator's HTTP client.
-    pub fn http(&self) -> reqwest::Client {
+    pub(crate) fn http(&self) -> reqwest::Client {
         self.pki.http_client(Some(&self.admin))
     }
 
     /// The administrator's gRPC connection to the replica.
-    pub fn channel(&self) -> tonic::transport::Channel {
+    pub(crate) fn channel(&self) -> tonic::transport::Channel {
         let url = format!("https://{}", self.replica.client_addr());
         meta_client::etcd::channel(&url, &Default::default(), &self.pki.connector(Some(&self.admin))).unwrap()
     }
 
     /// The administrator's client of the dispatcher.
-    pub fn rest(&self) -> Rest {
+    pub(crate) fn rest(&self) -> Rest {
         Rest::with_client(&self.url(), self.http())
     }
 
     /// Runs a command line as the administrator, with the replica as its endpoint. The line may add `--dispatcher`.
-    pub async fn ctl(&self, line: &str) -> CommandResult {
+    pub(crate) async fn ctl(&self, line: &str) -> CommandResult {
         let line = format!("{} {line}", self.via_store());
         tokio::task::spawn_blocking(move || run(&line)).await.unwrap()
     }
 
     /// Runs a command line, asserts that it succeeds with no warning on stderr, and returns its stdout.
-    pub async fn ok(&self, line: &str) -> String {
+    pub(crate) async fn ok(&self, line: &str) -> String {
         let result = self.ctl(line).await;
         // A busy node may not report its disk in time.
         let is_quiet = result.stderr.lines().all(|line| line.starts_with("note: could not check the disks"));
@@ -195,14 +195,14 @@ impl TestCluster {
     }
 
     /// Runs a command line with `-o json`, and parses its stdout. The exit code is not checked.
-    pub async fn json(&self, line: &str) -> Value {
+    pub(crate) async fn json(&self, line: &str) -> Value {
         let result = self.ctl(&format!("{line} -o json")).await;
         serde_json::from_str(&result.stdout).unwrap_or_else(|error| panic!("{line}: {error}: {result:?}"))
     }
 
     /// Runs a command line, and asserts that it exits with `code` and that its stderr contains `message`. Returns its
     /// stdout.
-    pub async fn exits(&self, line: &str, code: i32, message: &str) -> String {
+    pub(crate) async fn exits(&self, line: &str, code: i32, message: &str) -> String {
         let result = self.ctl(line).await;
         assert_eq!(result.code, code, "{line}: {result:?}");
         assert!(result.stderr.contains(message), "{line}: {result:?}");
@@ -210,13 +210,13 @@ impl TestCluster {
     }
 
     /// Runs a command line, asserts only its exit code, and returns its stdout.
-    pub async fn exits_with(&self, line: &str, code: i32) -> String {
+    pub(crate) async fn exits_with(&self, line: &str, code: i32) -> String {
         self.exits(line, code, "").await
     }
 
     /// Writes the record of a package `slow:1` that stays CREATING, because its coordinator is alive but is not working
     /// on it. The record is a copy of that of `lib:1.0`, which must exist.
-    pub async fn add_stuck_package(&self) {
+    pub(crate) async fn add_stuck_package(&self) {
         let template_key = UnitKey { unit: "lib:1.0".parse().unwrap() };
         let key = UnitKey { unit: "slow:1".parse().unwrap() };
         let view = View::load(&*self.kv, Scope::default().and_key(&template_key)).await.unwrap();
@@ -231,14 +231,14 @@ impl TestCluster {
             .unwrap();
     }
 
-    pub async fn stop(self) {
+    pub(crate) async fn stop(self) {
         self.shutdown.finish(TIMEOUT).await;
         self.replica.shutdown().await;
     }
 }
 
 /// Returns the security settings that a process of an installed cluster has.
-pub fn security(pki: &TestPki, cert: &TestCert) -> SecurityOptions {
+pub(crate) fn security(pki: &TestPki, cert: &TestCert) -> SecurityOptions {
     SecurityOptions {
         enable: true,
         node_identity: true,
@@ -262,7 +262,7 @@ fn run(line: &str) -> CommandResult {
 }
 
 /// Corrupts a file by flipping one bit.
-pub fn corrupt_file(file: &Path) {
+pub(crate) fn corrupt_file(file: &Path) {
     let mut bytes = std::fs::read(file).unwrap();
     bytes[0] ^= 1;
     std::fs::set_permissions(file, std::fs::Permissions::from_mode(0o644)).unwrap();
@@ -271,7 +271,7 @@ pub fn corrupt_file(file: &Path) {
 
 /// Corrupts a file, but keeps its modification time. A node checks its modified files every 30 s, and on a slow machine
 /// it would otherwise find the damage before the test does.
-pub fn corrupt_keeping_mtime(file: &Path) {
+pub(crate) fn corrupt_keeping_mtime(file: &Path) {
     let modified = file.metadata().unwrap().modified().unwrap();
     corrupt_file(file);
     std::fs::File::open(file).unwrap().set_modified(modified).unwrap();
@@ -279,7 +279,7 @@ pub fn corrupt_keeping_mtime(file: &Path) {
 
 /// Starts a cluster with the nodes `n1` and `n2`, and creates the package `lib:1.0` from the directory `tree`. The
 /// package has `a.jar` with the content "one", and `lib/b.jar` with the content "two".
-pub async fn start_with_package() -> (TestCluster, Vec<(Node, Shutdown)>) {
+pub(crate) async fn start_with_package() -> (TestCluster, Vec<(Node, Shutdown)>) {
     let cluster = TestCluster::start().await;
     let nodes = vec![cluster.start_node("n1").await, cluster.start_node("n2").await];
     let tree = cluster.dir.path().join("tree");
@@ -292,7 +292,7 @@ pub async fn start_with_package() -> (TestCluster, Vec<(Node, Shutdown)>) {
 }
 
 /// Stops the nodes, and then the rest of the cluster.
-pub async fn stop_all(cluster: TestCluster, nodes: Vec<(Node, Shutdown)>) {
+pub(crate) async fn stop_all(cluster: TestCluster, nodes: Vec<(Node, Shutdown)>) {
     for (_, shutdown) in nodes {
         shutdown.finish(TIMEOUT).await;
     }

@@ -236,12 +236,12 @@ fn peer_urls(client: SocketAddr) -> Vec<String> {
 }
 
 /// Runs an async client call from a synchronous test.
-pub fn block_on<T>(work: impl Future<Output = T>) -> T {
+pub(crate) fn block_on<T>(work: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(work)
 }
 
 /// Writes `value of {key}` to `key` through one member.
-pub fn put(key: &'static str, client: SocketAddr) {
+pub(crate) fn put(key: &'static str, client: SocketAddr) {
     let request =
         PutRequest { key: key.into(), value: format!("value of {key}").into(), ..PutRequest::default() };
     block_on(async {

@@ -5,7 +5,7 @@ use crate::support::http_request;
 
 /// Replays the recorded requests in order and asserts that the responses match. Each recorded exchange has a line
 /// `== METHOD PATH`, a line with the status and content type, and the body.
-pub fn compare(client: &str, recorded: &str) {
+pub(crate) fn compare(client: &str, recorded: &str) {
     for exchange in recorded.split("== ").skip(1) {
         let (request, response) = exchange.split_once('\n').unwrap();
         let (method, path) = request.split_once(' ').unwrap();

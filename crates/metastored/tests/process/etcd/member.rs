@@ -9,11 +9,11 @@ use serde_json::Value;
 use crate::support::{Lines, metastored, terminate};
 
 /// Flags that make a single member listen on free ports.
-pub const FREE_PORT_FLAGS: &[&str] =
+pub(crate) const FREE_PORT_FLAGS: &[&str] =
     &["--listen-client-urls=http://127.0.0.1:0", "--listen-peer-urls=http://127.0.0.1:0"];
 
 /// A `metastored etcd` process, which is killed when dropped.
-pub struct Member {
+pub(crate) struct Member {
     child: Child,
     lines: Lines,
     /// The log lines that have been read so far.
@@ -22,12 +22,12 @@ pub struct Member {
 
 impl Member {
     /// Starts `metastored etcd FLAG...`.
-    pub fn start(flags: &[&str]) -> Self {
+    pub(crate) fn start(flags: &[&str]) -> Self {
         Self::start_with(flags, |_| ())
     }
 
     /// Like [`Self::start`]. `prepare` can change the command first, for example to set its environment.
-    pub fn start_with(flags: &[&str], prepare: impl FnOnce(&mut Command)) -> Self {
+    pub(crate) fn start_with(flags: &[&str], prepare: impl FnOnce(&mut Command)) -> Self {
         let mut command = metastored(&[&["etcd"], flags].concat());
         prepare(&mut command);
         let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
@@ -36,7 +36,7 @@ impl Member {
     }
 
     /// Reads the log up to the next line whose message contains `text`, and returns that line.
-    pub fn wait_for(&mut self, text: &str) -> &Value {
+    pub(crate) fn wait_for(&mut self, text: &str) -> &Value {
         for line in self.lines.following() {
             self.log.push(parse(&line));
             if self.log.last().unwrap()["msg"].as_str().unwrap().contains(text) {
@@ -47,21 +47,21 @@ impl Member {
     }
 
     /// Waits until the member serves requests, and returns the HOST:PORT of its client port.
-    pub fn ready(&mut self) -> String {
+    pub(crate) fn ready(&mut self) -> String {
         let client = self.wait_for("replica started")["client"].as_str().unwrap().to_owned();
         self.wait_for("ready to serve client requests");
         client
     }
 
     /// Sends SIGTERM, reads the rest of the log, and returns the exit status.
-    pub fn stop(&mut self) -> ExitStatus {
+    pub(crate) fn stop(&mut self) -> ExitStatus {
         let status = terminate(&mut self.child);
         self.log.extend(self.lines.following().map(|line| parse(&line)));
         status
     }
 
     /// Sends SIGKILL and waits for the process to exit.
-    pub fn kill(&mut self) {
+    pub(crate) fn kill(&mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
     }

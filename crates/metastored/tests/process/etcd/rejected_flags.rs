@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use crate::support::{EXIT_FAILURE, EXIT_USAGE, run};
 
 /// Runs `metastored etcd`, asserts that it exits with `code` and one error line, and returns that line.
-pub fn start_error(flags: &[&str], code: i32) -> String {
+pub(crate) fn start_error(flags: &[&str], code: i32) -> String {
     let output = run(&[&["etcd"], flags].concat());
     let text = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(code), "{flags:?}: {text}");

@@ -6,7 +6,7 @@ use super::start_a_job;
 use super::systemd_cluster::{HOSTS, JAR, JAVA_SETTING, SystemdCluster};
 
 /// Starts three replicas, and a dispatcher that also runs jobs. Returns `None` if the test is skipped.
-pub fn unsecured_cluster_or_skip() -> Option<SystemdCluster> {
+pub(crate) fn unsecured_cluster_or_skip() -> Option<SystemdCluster> {
     let cluster = SystemdCluster::boot_with_archive_or_skip()?;
     let members = r#"cluster.initial = ["replica-1=10.0.0.1:2380", "replica-2=10.0.0.2:2380", "replica-3=10.0.0.3:2380"]"#;
     for (number, host) in (1..).zip(HOSTS) {
@@ -18,7 +18,7 @@ pub fn unsecured_cluster_or_skip() -> Option<SystemdCluster> {
 }
 
 /// Starts a replica without TLS. `settings` are further lines of its config.
-pub fn start_replica(cluster: &SystemdCluster, host: &str, name: &str, settings: &str) {
+pub(crate) fn start_replica(cluster: &SystemdCluster, host: &str, name: &str, settings: &str) {
     let config = format!(
         r#"node.name = "{name}"
 data-dir = "/var/lib/metastore/{name}"
@@ -32,7 +32,7 @@ security.insecure = true
 }
 
 /// Starts a process that runs jobs, and waits until it has registered.
-pub fn start_node(cluster: &SystemdCluster, host: &str, role: &str, name: &str) {
+pub(crate) fn start_node(cluster: &SystemdCluster, host: &str, role: &str, name: &str) {
     let rest = if role == "dispatcher" { format!("listen.rest = \"{host}:8081\"") } else { String::new() };
     let config = format!(
         r#"node.name = "{name}"

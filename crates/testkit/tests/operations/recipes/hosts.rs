@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use testkit::{Missing, OwnFaults, binaries};
 
 /// The hosts of one test. They shut down when this value is dropped, or when the test process dies.
-pub struct Hosts {
+pub(crate) struct Hosts {
     /// The `hosts.sh serve` process. The hosts run until its stdin is closed.
     supervisor: Child,
     booted: Mutex<BTreeSet<String>>,
@@ -25,7 +25,7 @@ fn script() -> PathBuf {
 impl Hosts {
     /// Prepares the hosts' environment. Each mount is a pair of a local path and its path on every host. Returns `None`
     /// if the test is skipped because a prerequisite is missing.
-    pub fn start(mounts: &[(&Path, &Path)]) -> Option<Self> {
+    pub(crate) fn start(mounts: &[(&Path, &Path)]) -> Option<Self> {
         // `hosts.sh lacking` prints a missing prerequisite: a program, or "root".
         let output = Command::new(script()).arg("lacking").output().unwrap();
         let missing = String::from_utf8_lossy(&output.stdout);
@@ -50,7 +50,7 @@ impl Hosts {
     }
 
     /// Boots a host and runs `set_up` there as root. Does nothing if the host is already running.
-    pub fn boot(&self, name: &str, address: &str, set_up: &str) {
+    pub(crate) fn boot(&self, name: &str, address: &str, set_up: &str) {
         let mut booted = self.booted.lock().unwrap();
         if booted.insert(name.to_owned()) {
             for words in [&["boot", name, address][..], &["root", name, "sh", "-ec", set_up]] {
@@ -61,25 +61,25 @@ impl Hosts {
     }
 
     /// Cuts a host's power.
-    pub fn cut_power(&self, name: &str) {
+    pub(crate) fn cut_power(&self, name: &str) {
         assert!(self.run(&["cut", name]).status.success());
         self.booted.lock().unwrap().remove(name);
     }
 
     /// Cuts a host's power, and deletes its disk.
-    pub fn wipe(&self, name: &str) {
+    pub(crate) fn wipe(&self, name: &str) {
         assert!(self.run(&["wipe", name]).status.success());
         self.booted.lock().unwrap().remove(name);
     }
 
     /// Cuts a host's power, and gives its disk to the host `new_name`.
-    pub fn move_disk(&self, name: &str, new_name: &str) {
+    pub(crate) fn move_disk(&self, name: &str, new_name: &str) {
         assert!(self.run(&["move", name, new_name]).status.success());
         self.booted.lock().unwrap().remove(name);
     }
 
     /// Runs a subcommand of `hosts.sh`.
-    pub fn run(&self, words: &[&str]) -> Output {
+    pub(crate) fn run(&self, words: &[&str]) -> Output {
         let mut command = Command::new(script());
         command
             .arg(words[0])

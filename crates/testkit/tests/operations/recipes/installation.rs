@@ -4,7 +4,7 @@ use super::systemd_cluster::{CLUSTER_DIRECTORY, HOSTS, JAR, SystemdCluster};
 
 /// Follows the procedure that connects an etcd client. `metactl` stands in for etcdctl, because it has the same flags.
 /// `cargo xtask conformance` runs etcdctl itself.
-pub fn connect_an_application(cluster: &mut SystemdCluster) {
+pub(crate) fn connect_an_application(cluster: &mut SystemdCluster) {
     cluster.substitute("etcdctl", "metactl --context ''");
     cluster.follow("operate/install.md#connect-an-application");
 }

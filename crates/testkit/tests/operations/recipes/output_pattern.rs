@@ -7,7 +7,7 @@
 const WILDCARD: &str = "...";
 
 /// Whether `printed` matches the pattern `shown`.
-pub fn output_matches(shown: &str, printed: &str) -> bool {
+pub(crate) fn output_matches(shown: &str, printed: &str) -> bool {
     let (shown, printed) = (lines(shown), lines(printed));
     glob(&shown, &printed, &|line| line == WILDCARD, &|shown, printed| line_matches(shown, printed))
 }

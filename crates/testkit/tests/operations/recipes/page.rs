@@ -16,7 +16,7 @@ use super::systemd_cluster::HOSTS;
 
 /// Commands that run together in one shell.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Step {
+pub(crate) struct Step {
     /// The hosts to run on. If empty, the step runs on the administration machine.
     pub hosts: Vec<String>,
     /// The shell script.
@@ -29,7 +29,7 @@ pub struct Step {
 
 /// The output that a page shows for a step.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ExpectedOutput {
+pub(crate) struct ExpectedOutput {
     /// The pattern that the output must match.
     pub text: String,
     /// Whether the step is repeated until its output matches.
@@ -66,7 +66,7 @@ fn sections(page: &str) -> Vec<(String, String)> {
 }
 
 /// Returns the text of the section `PAGE#ANCHOR`.
-pub fn section(link: &str) -> String {
+pub(crate) fn section(link: &str) -> String {
     let (page, _) = link.split_once('#').expect("a link has an anchor");
     let found = sections(page).into_iter().find(|(other, _)| other == link);
     let (_, text) = found.unwrap_or_else(|| panic!("the manual has no section {link}"));
@@ -74,7 +74,7 @@ pub fn section(link: &str) -> String {
 }
 
 /// Returns the links of all sections that name a machine for a step, or show a step's output.
-pub fn procedures() -> Vec<String> {
+pub(crate) fn procedures() -> Vec<String> {
     let pages = FOLDERS.iter().flat_map(|folder| {
         let entries = std::fs::read_dir(manual().join(folder)).unwrap();
         entries.map(move |entry| format!("{folder}/{}", entry.unwrap().file_name().to_string_lossy()))
@@ -92,13 +92,13 @@ pub fn procedures() -> Vec<String> {
 }
 
 /// Returns the text of the first fenced block whose language is `kind`.
-pub fn block(page: &str, kind: &str) -> String {
+pub(crate) fn block(page: &str, kind: &str) -> String {
     let found = blocks(page).into_iter().find(|block| block.kind == kind);
     found.unwrap_or_else(|| panic!("no block of {kind}")).text
 }
 
 /// Parses the steps of a section.
-pub fn steps(page: &str) -> Vec<Step> {
+pub(crate) fn steps(page: &str) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
     for Block { intro, kind, text } in blocks(page) {
         let step = |commands, expected| Step {

@@ -20,13 +20,13 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time limit of one step, in seconds.
 const STEP_TIMEOUT_SECS: &str = "300";
 /// The hosts of the cluster.
-pub const HOSTS: [&str; 3] = ["10.0.0.1", "10.0.0.2", "10.0.0.3"];
+pub(crate) const HOSTS: [&str; 3] = ["10.0.0.1", "10.0.0.2", "10.0.0.3"];
 /// The administration machine.
-pub const ADMIN: &str = "10.0.0.100";
+pub(crate) const ADMIN: &str = "10.0.0.100";
 /// Where `cluster init` writes the cluster directory.
-pub const CLUSTER_DIRECTORY: &str = "~/.local/share/metastore/cluster";
+pub(crate) const CLUSTER_DIRECTORY: &str = "~/.local/share/metastore/cluster";
 /// An example JAR that is mounted on every machine.
-pub const JAR: &str = "/usr/share/metastore/examples/hello.jar";
+pub(crate) const JAR: &str = "/usr/share/metastore/examples/hello.jar";
 /// Starts the line with which a command names the default context's cluster. The manual omits that line.
 const CLUSTER_NOTICE: &str = "using the cluster at ";
 
@@ -47,10 +47,10 @@ esac
 END
 chmod 755 /opt/java"#;
 /// The line of a node's config that selects the stand-in.
-pub const JAVA_SETTING: &str = r#"engine.process.java = "/opt/java""#;
+pub(crate) const JAVA_SETTING: &str = r#"engine.process.java = "/opt/java""#;
 
 /// The cluster's hosts and the administration machine.
-pub struct SystemdCluster {
+pub(crate) struct SystemdCluster {
     hosts: Hosts,
     /// Pairs of a text in the manual and the text that replaces it in this test.
     replacements: Vec<(String, String)>,
@@ -76,12 +76,12 @@ struct ScriptResult {
 impl SystemdCluster {
     /// Installs the cluster. Returns when it serves. If this machine cannot run the hosts, reports a skip and returns
     /// `None`.
-    pub fn install_or_skip() -> Option<Self> {
+    pub(crate) fn install_or_skip() -> Option<Self> {
         Self::install_with_mounts_or_skip(&[])
     }
 
     /// Like [`Self::install_or_skip`], with additional mounts. Each is a pair of a local path and its path on every machine.
-    pub fn install_with_mounts_or_skip(mounts: &[(&Path, &Path)]) -> Option<Self> {
+    pub(crate) fn install_with_mounts_or_skip(mounts: &[(&Path, &Path)]) -> Option<Self> {
         let cluster = Self::boot_with_package_or_skip(mounts)?;
         cluster.ok(&format!("metactl cluster init --hosts {}", HOSTS.join(",")));
         cluster.ok(&format!(
@@ -92,7 +92,7 @@ impl SystemdCluster {
     }
 
     /// Boots hosts that have the package's files, but no configs. Returns `None` if the test is skipped.
-    pub fn boot_with_package_or_skip(mounts: &[(&Path, &Path)]) -> Option<Self> {
+    pub(crate) fn boot_with_package_or_skip(mounts: &[(&Path, &Path)]) -> Option<Self> {
         let [metactl, metastored] = ["metactl", "metastored"].map(binaries::path);
         let units = binaries::root().join("deploy/systemd");
         let package = [
@@ -105,7 +105,7 @@ impl SystemdCluster {
     }
 
     /// Boots hosts that have the archive and its units, but no configs. Returns `None` if the test is skipped.
-    pub fn boot_with_archive_or_skip() -> Option<Self> {
+    pub(crate) fn boot_with_archive_or_skip() -> Option<Self> {
         let units = binaries::root().join("deploy/systemd");
         let archive = [
             (binaries::directory(), Path::new("/opt/metastore/bin")),
@@ -127,27 +127,27 @@ impl SystemdCluster {
     }
 
     /// Returns the list of errors that the test permits in the hosts' logs. Declaring one does not cause it.
-    pub fn faults(&self) -> &OwnFaults {
+    pub(crate) fn faults(&self) -> &OwnFaults {
         &self.hosts.faults
     }
 
     /// Replaces `documented` with `actual` in all later commands, and the reverse in their output.
-    pub fn substitute(&mut self, documented: &str, actual: &str) {
+    pub(crate) fn substitute(&mut self, documented: &str, actual: &str) {
         self.replacements.push((documented.to_owned(), actual.to_owned()));
     }
 
     /// Writes a file on a machine.
-    pub fn write(&self, machine: &str, path: &str, text: &str) {
+    pub(crate) fn write(&self, machine: &str, path: &str, text: &str) {
         self.ok_on(machine, &format!("cat > {path} <<'END OF FILE'\n{}\nEND OF FILE", text.trim_end()));
     }
 
     /// Runs the procedure in a section of the manual, given as `PAGE#ANCHOR`.
-    pub fn follow(&self, link: &str) {
+    pub(crate) fn follow(&self, link: &str) {
         self.follow_steps(link, Alternatives::Skip);
     }
 
     /// Runs a procedure, and takes the alternative where it offers one.
-    pub fn follow_alternative(&self, link: &str) {
+    pub(crate) fn follow_alternative(&self, link: &str) {
         self.follow_steps(link, Alternatives::Take);
     }
 
@@ -198,25 +198,25 @@ impl SystemdCluster {
     }
 
     /// Runs commands on the administration machine, asserts that they succeed, and returns their output.
-    pub fn ok(&self, commands: &str) -> String {
+    pub(crate) fn ok(&self, commands: &str) -> String {
         self.ok_on(ADMIN, commands)
     }
 
     /// Runs commands on a machine, asserts that they succeed, and returns their output.
-    pub fn ok_on(&self, machine: &str, commands: &str) -> String {
+    pub(crate) fn ok_on(&self, machine: &str, commands: &str) -> String {
         let result = self.run(machine, commands);
         assert!(result.succeeded, "{commands}:\n{}", result.printed);
         result.printed.trim_end().to_owned()
     }
 
     /// Whether commands succeed on a machine.
-    pub fn succeeds_on(&self, machine: &str, commands: &str) -> bool {
+    pub(crate) fn succeeds_on(&self, machine: &str, commands: &str) -> bool {
         self.run(machine, commands).succeeded
     }
 
     /// Runs the commands that `write` returns in a loop while `work` runs, and returns how often they succeeded. A
     /// failure is accepted only if its output contains `tolerated_error`.
-    pub fn repeat_during(
+    pub(crate) fn repeat_during(
         &self,
         write: impl Fn(usize) -> String + Sync,
         tolerated_error: &str,
@@ -245,7 +245,7 @@ impl SystemdCluster {
     }
 
     /// Repeats commands on the administration machine until they succeed, and returns their output.
-    pub fn retry_until_ok(&self, commands: &str) -> String {
+    pub(crate) fn retry_until_ok(&self, commands: &str) -> String {
         eventually(RETRY_TIMEOUT, commands, || {
             let result = self.run(ADMIN, commands);
             if result.succeeded { Ok(result.printed) } else { Err(result.printed) }
@@ -253,23 +253,23 @@ impl SystemdCluster {
     }
 
     /// Destroys a host with its disk, and boots one at its address that has only the software.
-    pub fn replace_with_empty(&self, host: &str) {
+    pub(crate) fn replace_with_empty(&self, host: &str) {
         self.hosts.wipe(&host_name(host));
         self.boot(host);
     }
 
     /// Cuts a host's power. It boots from its disk at the first command for the address `new`.
-    pub fn change_address(&self, old: &str, new: &str) {
+    pub(crate) fn change_address(&self, old: &str, new: &str) {
         self.hosts.move_disk(&host_name(old), &host_name(new));
     }
 
     /// Boots a host, unless it is running.
-    pub fn power_on(&self, host: &str) {
+    pub(crate) fn power_on(&self, host: &str) {
         self.ok_on(host, "true");
     }
 
     /// Cuts a host's power. It boots from its disk at the next command.
-    pub fn cut_power(&self, host: &str) {
+    pub(crate) fn cut_power(&self, host: &str) {
         self.hosts.cut_power(&host_name(host));
     }
 

@@ -18,28 +18,28 @@ use testkit::{Cleanup, Ctl, OwnFaults, binaries};
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The default ports of a dispatcher's REST API and of a node.
-pub const REST_PORT: u16 = 8081;
-pub const NODE_PORT: u16 = 8092;
+pub(crate) const REST_PORT: u16 = 8081;
+pub(crate) const NODE_PORT: u16 = 8092;
 /// The default node port of a dispatcher that also runs jobs.
-pub const DISPATCHER_NODE_PORT: u16 = 8093;
+pub(crate) const DISPATCHER_NODE_PORT: u16 = 8093;
 /// Each further process of the same role on a host adds this to the default port.
-pub const PORT_STEP: u16 = 10;
+pub(crate) const PORT_STEP: u16 = 10;
 
 /// The exit codes of the scripts and of `metactl`. `EXIT_USAGE` means invalid input.
-pub const EXIT_FAILED: i32 = 1;
-pub const EXIT_USAGE: i32 = 2;
-pub const EXIT_CONFLICT: i32 = 4;
-pub const EXIT_NOT_FOUND: i32 = 5;
+pub(crate) const EXIT_FAILED: i32 = 1;
+pub(crate) const EXIT_USAGE: i32 = 2;
+pub(crate) const EXIT_CONFLICT: i32 = 4;
+pub(crate) const EXIT_NOT_FOUND: i32 = 5;
 
 /// The contents of the files REPLICAS, DISPATCHERS and JOB_MASTERS in `conf/`. Each has one host per line.
-pub struct HostLists<'a> {
+pub(crate) struct HostLists<'a> {
     pub replicas: &'a str,
     pub dispatchers: &'a str,
     pub jobmasters: &'a str,
 }
 
 /// An installation directory (`METASTORE_HOME`). Dropping it stops its processes.
-pub struct Home {
+pub(crate) struct Home {
     dir: tempfile::TempDir,
     /// Environment variables for every script.
     pub env: BTreeMap<String, String>,
@@ -51,7 +51,7 @@ pub struct Home {
 
 /// Where the JobMasters run. This sets `jobmanager.jobmaster.single.enable`.
 #[derive(Clone, Copy)]
-pub enum JobMasters {
+pub(crate) enum JobMasters {
     /// In their own processes, on the hosts of the list JOB_MASTERS.
     Separate,
     /// Inside the dispatchers.
@@ -60,7 +60,7 @@ pub enum JobMasters {
 
 /// The exit code and the output of a script.
 #[derive(Debug)]
-pub struct ScriptResult {
+pub(crate) struct ScriptResult {
     pub code: i32,
     pub stdout: String,
     pub stderr: String,
@@ -69,7 +69,10 @@ pub struct ScriptResult {
 impl Home {
     /// Creates an installation with the given contents of the three host lists. Its path contains a space, to catch
     /// missing quotes in the scripts.
-    pub fn new(mode: JobMasters, HostLists { replicas, dispatchers, jobmasters }: HostLists<'_>) -> Self {
+    pub(crate) fn new(
+        mode: JobMasters,
+        HostLists { replicas, dispatchers, jobmasters }: HostLists<'_>,
+    ) -> Self {
         let dir = tempfile::Builder::new().prefix("meta store-").tempdir().unwrap();
         // Without a mount namespace, a job's user must be able to reach the work directories.
         std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
@@ -108,76 +111,76 @@ impl Home {
     }
 
     /// Runs `cluster init` on the lists, so that the scripts start a secured cluster.
-    pub fn secure(&mut self) {
+    pub(crate) fn secure(&mut self) {
         self.env.insert("METASTORE_HOME".into(), self.dir.path().display().to_string());
         self.ok("metactl cluster init");
     }
 
     /// Lets the test start an unsecured cluster. `why` documents the call.
-    pub fn unsecured(mut self, why: &str) -> Self {
+    pub(crate) fn unsecured(mut self, why: &str) -> Self {
         assert!(!why.is_empty());
         self.may_be_unsecured = true;
         self
     }
 
     /// Returns a `metactl` that acts as the administrator of the secured cluster.
-    pub fn admin(&self, endpoint: &str) -> Ctl {
+    pub(crate) fn admin(&self, endpoint: &str) -> Ctl {
         Ctl::new(endpoint).with_context(self.path("secure/users/admin/context.toml"))
     }
 
     /// Whether a process of the secured cluster passes one readiness probe, without retries.
-    pub fn serves(&self, host: Ipv4Addr, port: u16) -> bool {
+    pub(crate) fn serves(&self, host: Ipv4Addr, port: u16) -> bool {
         let mut probe = self.command(&format!("metactl cluster probe https://{host}:{port}/readyz --trust"));
         probe.arg(self.path("secure/ca.crt")).output().unwrap().status.success()
     }
 
     /// Writes the host list `conf/NAME`.
-    pub fn write_list(&self, name: &str, text: &str) {
+    pub(crate) fn write_list(&self, name: &str, text: &str) {
         std::fs::write(self.path("conf").join(name), text).unwrap();
     }
 
-    pub fn path(&self, relative: &str) -> PathBuf {
+    pub(crate) fn path(&self, relative: &str) -> PathBuf {
         self.dir.path().join(relative)
     }
 
     /// Builds the command for a program in `bin/`, followed by its arguments.
-    pub fn command(&self, line: &str) -> Command {
+    pub(crate) fn command(&self, line: &str) -> Command {
         let mut words = line.split(' ');
         let mut command = Command::new(self.path("bin").join(words.next().unwrap()));
         command.args(words).env_remove("METASTORE_HOME").envs(&self.env);
         command
     }
 
-    pub fn run(&self, line: &str) -> ScriptResult {
+    pub(crate) fn run(&self, line: &str) -> ScriptResult {
         ScriptResult::from_output(self.command(line).output().unwrap())
     }
 
     /// Runs a command, asserts that it succeeds with an empty stderr, and returns the lines of its stdout.
-    pub fn ok(&self, line: &str) -> Vec<String> {
+    pub(crate) fn ok(&self, line: &str) -> Vec<String> {
         let result = self.run(line);
         assert_eq!((result.code, result.stderr.as_str()), (0, ""), "{line}: {result:?}");
         result.stdout.lines().map(str::to_owned).collect()
     }
 
     /// Returns the pid in the process's pid file, if that file exists.
-    pub fn pid(&self, name: &str) -> Option<u32> {
+    pub(crate) fn pid(&self, name: &str) -> Option<u32> {
         let pid = std::fs::read_to_string(self.path("run").join(format!("{name}.pid"))).ok()?;
         Some(pid.trim().parse().unwrap())
     }
 
     /// Returns the pid in the process's pid file, and asserts that it belongs to a running `metastored`.
-    pub fn running_pid(&self, name: &str) -> u32 {
+    pub(crate) fn running_pid(&self, name: &str) -> u32 {
         let pid = self.pid(name).unwrap_or_else(|| panic!("no run/{name}.pid"));
         assert!(is_metastored(pid), "{name} has process id {pid}, which is no metastored");
         pid
     }
 
-    pub fn log(&self, name: &str) -> String {
+    pub(crate) fn log(&self, name: &str) -> String {
         std::fs::read_to_string(self.path("log").join(format!("{name}.log"))).unwrap()
     }
 
     /// Installs `script` as the program `name`, at the front of the scripts' PATH.
-    pub fn fake_program(&mut self, name: &str, script: &str) {
+    pub(crate) fn fake_program(&mut self, name: &str, script: &str) {
         let dir = self.path("fake-bin");
         std::fs::create_dir_all(&dir).unwrap();
         let file = dir.join(name);
@@ -214,7 +217,7 @@ impl Drop for Home {
 }
 
 impl ScriptResult {
-    pub fn from_output(output: Output) -> Self {
+    pub(crate) fn from_output(output: Output) -> Self {
         let text = |bytes| String::from_utf8(bytes).unwrap();
         Self {
             code: output.status.code().unwrap_or(-1),
@@ -233,13 +236,13 @@ fn copy_all(from: &Path, to: &Path) {
     }
 }
 
-pub fn is_metastored(pid: u32) -> bool {
+pub(crate) fn is_metastored(pid: u32) -> bool {
     let exe = std::fs::read_link(format!("/proc/{pid}/exe"));
     exe.is_ok_and(|exe| exe.file_name().is_some_and(|name| name == "metastored"))
 }
 
 /// Whether the server at this address passes one readiness probe over plain HTTP, without retries.
-pub fn serves(host: Ipv4Addr, port: u16) -> bool {
+pub(crate) fn serves(host: Ipv4Addr, port: u16) -> bool {
     let Ok(mut stream) = TcpStream::connect((host, port)) else { return false };
     stream.set_read_timeout(Some(PROBE_TIMEOUT)).unwrap();
     write!(stream, "GET /readyz HTTP/1.0\r\nHost: {host}:{port}\r\n\r\n").unwrap();

@@ -12,7 +12,7 @@ use super::home::{EXIT_CONFLICT, EXIT_FAILED, EXIT_USAGE, Home, HostLists, JobMa
 
 /// Replaces ssh. The remote host has its own copy of the archive, in `remote/`. Programs in `remote/path/` replace
 /// the system's. The last line runs the command with every path of the installation redirected to `remote/`.
-pub const SSH: &str = r#"#!/bin/bash
+pub(crate) const SSH: &str = r#"#!/bin/bash
 while [ "$1" != -- ]; do shift; done
 here=$(printf %q "$METASTORE_HOME")
 exec env -i PATH="$METASTORE_HOME/remote/path:$PATH" bash -c "${3//"$here"/"$here/remote"}"
@@ -27,7 +27,7 @@ fn entries(home: &Home, dir: &str) -> Vec<String> {
 }
 
 /// Stops the processes of the remote host when it is dropped, even if the test fails.
-pub struct StopRemoteOnDrop<'a>(pub &'a Home);
+pub(crate) struct StopRemoteOnDrop<'a>(pub &'a Home);
 
 impl Drop for StopRemoteOnDrop<'_> {
     fn drop(&mut self) {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use records::record::UserRole::{self, Admin, Submitter, Viewer};
 
 #[derive(Clone, Default)]
-pub struct Model {
+pub(crate) struct Model {
     /// The cluster role of each group, or `None` if no provider is configured.
     pub roles: Option<BTreeMap<String, UserRole>>,
     /// The repository and the role of the pipeline's rule.
@@ -17,13 +17,13 @@ pub struct Model {
 }
 
 #[derive(Clone, Default)]
-pub struct Team {
+pub(crate) struct Team {
     pub is_private: bool,
     pub members: BTreeMap<String, UserRole>,
 }
 
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub enum Kind {
+pub(crate) enum Kind {
     Secret,
     Run,
     AdoptedRun,
@@ -31,7 +31,7 @@ pub enum Kind {
 }
 
 #[derive(Clone)]
-pub struct Object {
+pub(crate) struct Object {
     pub kind: Kind,
     /// A user, or `team:NAME`.
     pub owner: String,
@@ -41,7 +41,7 @@ pub struct Object {
 
 /// How a caller has authenticated.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub enum Proof {
+pub(crate) enum Proof {
     /// A token or a certificate.
     Fixed(UserRole),
     /// A session from a login at the identity provider. `subject` is the id of the account there.
@@ -53,7 +53,7 @@ pub enum Proof {
 }
 
 /// A caller's effective roles in the cluster and in each team.
-pub struct Access {
+pub(crate) struct Access {
     pub name: &'static str,
     pub role: UserRole,
     pub teams: BTreeMap<&'static str, UserRole>,
@@ -61,7 +61,7 @@ pub struct Access {
 
 impl Model {
     /// Returns the caller's roles, or `None` if the caller must be rejected as unauthenticated.
-    pub fn access(&self, name: &'static str, proof: Proof) -> Option<Access> {
+    pub(crate) fn access(&self, name: &'static str, proof: Proof) -> Option<Access> {
         let mut names = vec![name.to_owned()];
         let role = match proof {
             Proof::Ended => return None,
@@ -92,13 +92,13 @@ impl Model {
         Some(Access { name, role, teams })
     }
 
-    pub fn may_read(&self, access: &Access, owner: &str) -> bool {
+    pub(crate) fn may_read(&self, access: &Access, owner: &str) -> bool {
         let is_open = |team| !self.teams[team].is_private || access.teams.contains_key(team);
         access.role == Admin || owner.strip_prefix("team:").is_none_or(is_open)
     }
 
     /// Returns the holder and the start of the text of each right that a restore must list.
-    pub fn rights(&self) -> Vec<(String, String)> {
+    pub(crate) fn rights(&self) -> Vec<(String, String)> {
         let mut rights = Vec::new();
         if let Some((_, role)) = self.rule {
             rights.push(("ci".to_owned(), format!("{role} as a pipeline")));
@@ -125,7 +125,7 @@ impl Model {
 }
 
 impl Access {
-    pub fn may_change(&self, owner: &str) -> bool {
+    pub(crate) fn may_change(&self, owner: &str) -> bool {
         self.role == Admin
             || match owner.strip_prefix("team:") {
                 Some(team) => self.teams.get(team).is_some_and(|role| *role >= Submitter),

@@ -14,7 +14,7 @@ const TASK_FAILURE: &str = "java.lang.IllegalStateException: cannot enrich\n\tat
                             Caused by: java.io.IOException: the price list is unreachable\n\tat y";
 
 #[derive(Clone)]
-pub struct Submission {
+pub(crate) struct Submission {
     pub settings: BTreeMap<String, String>,
     pub parallelism: u32,
     pub savepoint: Option<String>,
@@ -23,7 +23,7 @@ pub struct Submission {
 }
 
 impl Submission {
-    pub fn of_request(request: &Value) -> Self {
+    pub(crate) fn of_request(request: &Value) -> Self {
         Self {
             settings: serde_json::from_value(request["flinkConfiguration"].clone()).unwrap(),
             parallelism: request["parallelism"].as_u64().unwrap_or(1) as u32,
@@ -32,23 +32,23 @@ impl Submission {
         }
     }
 
-    pub fn interval_ms(&self) -> Option<u64> {
+    pub(crate) fn interval_ms(&self) -> Option<u64> {
         flink_duration_ms(self.settings.get("execution.checkpointing.interval")?)
     }
 
-    pub fn timeout_ms(&self) -> u64 {
+    pub(crate) fn timeout_ms(&self) -> u64 {
         self.settings
             .get("execution.checkpointing.timeout")
             .map_or(600_000, |time| flink_duration_ms(time).unwrap())
     }
 
-    pub fn retains_checkpoints(&self) -> bool {
+    pub(crate) fn retains_checkpoints(&self) -> bool {
         self.settings.contains_key("execution.checkpointing.externalized-checkpoint-retention")
     }
 }
 
 #[derive(Clone)]
-pub struct Snapshot {
+pub(crate) struct Snapshot {
     pub id: u64,
     /// Flink's `checkpoint_type`.
     pub kind: &'static str,
@@ -58,12 +58,12 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    pub fn is_savepoint(&self) -> bool {
+    pub(crate) fn is_savepoint(&self) -> bool {
         self.kind != "CHECKPOINT"
     }
 }
 
-pub struct Execution {
+pub(crate) struct Execution {
     pub id: JobId,
     pub submission: Submission,
     /// The requested parallelism of the second vertex. The first vertex, the source, always has a parallelism of 1.
@@ -84,12 +84,12 @@ pub struct Execution {
 }
 
 /// Converts a `file:` URL to a path.
-pub fn local(url: &str) -> &Path {
+pub(crate) fn local(url: &str) -> &Path {
     Path::new(url.strip_prefix("file://").or(url.strip_prefix("file:")).unwrap_or(url))
 }
 
 impl Execution {
-    pub fn new(id: &JobId, submission: Submission) -> Self {
+    pub(crate) fn new(id: &JobId, submission: Submission) -> Self {
         let (mut restored, mut restore_failure) = (None, None);
         if let Some(path) = &submission.savepoint {
             match fs::read_to_string(local(path).join("_metadata")) {
@@ -122,7 +122,7 @@ impl Execution {
 
     /// Brings the job up to date: places its subtasks, and then fails, hangs or takes a checkpoint as its control file
     /// says.
-    pub fn advance(&mut self, task_managers: &BTreeMap<String, u32>) {
+    pub(crate) fn advance(&mut self, task_managers: &BTreeMap<String, u32>) {
         // List every slot as (index, TaskManager). The newest TaskManagers come first, so that a scale-down does not
         // simply empty the newest one.
         let mut slots: Vec<_> = task_managers
@@ -163,39 +163,39 @@ impl Execution {
     }
 
     /// Returns the content of the control file.
-    pub fn command(&self) -> String {
+    pub(crate) fn command(&self) -> String {
         fs::read_to_string(&self.submission.control).unwrap_or_default()
     }
 
     /// Begins a snapshot that the job does not acknowledge.
-    pub fn begin_hung(&mut self, kind: &'static str) {
+    pub(crate) fn begin_hung(&mut self, kind: &'static str) {
         self.last_id += 1;
         self.history.push(Snapshot { id: self.last_id, kind, path: None, at_ms: now_ms() });
     }
 
-    pub fn is_in_progress(&self, snapshot: &Snapshot) -> bool {
+    pub(crate) fn is_in_progress(&self, snapshot: &Snapshot) -> bool {
         snapshot.path.is_none() && now_ms() < snapshot.at_ms + self.submission.timeout_ms()
     }
 
-    pub fn fail(&mut self) {
+    pub(crate) fn fail(&mut self) {
         self.failures.push((now_ms(), TASK_FAILURE.into()));
         self.restart();
     }
 
     /// Flink recovers only from checkpoints, and from the savepoint that the job has started from.
-    pub fn restart(&mut self) {
+    pub(crate) fn restart(&mut self) {
         let from = self.latest_checkpoint().or(self.restored.as_ref()).cloned();
         self.restored = from.map(|snapshot| Snapshot { at_ms: now_ms(), ..snapshot });
         self.running_since_ms = now_ms();
         self.restarts += 1;
     }
 
-    pub fn latest_checkpoint(&self) -> Option<&Snapshot> {
+    pub(crate) fn latest_checkpoint(&self) -> Option<&Snapshot> {
         self.history.iter().rfind(|snapshot| !snapshot.is_savepoint() && snapshot.path.is_some())
     }
 
     /// Completes a checkpoint, and deletes the one before it.
-    pub fn checkpoint(&mut self) {
+    pub(crate) fn checkpoint(&mut self) {
         let subsumed = self.latest_checkpoint().and_then(|snapshot| snapshot.path.clone());
         let parent = local(&self.submission.settings["execution.checkpointing.dir"]);
         self.write(&parent.join(format!("{}/chk-{}", self.id, self.last_id + 1)), "CHECKPOINT", "Checkpoint");
@@ -207,7 +207,7 @@ impl Execution {
 
     /// Takes a savepoint below `parent`, and returns its path. `name` is the savepoint type that Flink writes at the
     /// end of the metadata.
-    pub fn savepoint(&mut self, parent: &str, name: &str) -> Result<String, String> {
+    pub(crate) fn savepoint(&mut self, parent: &str, name: &str) -> Result<String, String> {
         if !parent.starts_with("file:") {
             return Err(format!("a.UnsupportedFileSystemSchemeException: no file system for {parent}"));
         }

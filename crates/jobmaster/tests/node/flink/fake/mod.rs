@@ -4,7 +4,7 @@
 //! `Contract` also has an [`Execution`], with checkpoints, savepoints, vertices and metrics.
 
 mod execution;
-pub mod processes;
+pub(crate) mod processes;
 mod responses;
 mod routes;
 
@@ -24,7 +24,7 @@ use parking_lot::{Mutex, MutexGuard};
 use records::JobId;
 use serde_json::{Value, json};
 
-pub use self::execution::{Execution, Submission, local};
+pub(crate) use self::execution::{Execution, Submission, local};
 use super::flink_main;
 use crate::common::TIMEOUT;
 
@@ -33,7 +33,7 @@ const CACHE_MS: u64 = 1000;
 
 /// What a JobManager has in memory, and the faults that a test has turned on.
 #[derive(Default)]
-pub struct Memory {
+pub(crate) struct Memory {
     pub executions: BTreeMap<JobId, Execution>,
     /// The slots of each registered TaskManager.
     pub task_managers: BTreeMap<String, u32>,
@@ -60,7 +60,7 @@ pub struct Memory {
 }
 
 /// A fake JobManager, which keeps the states of its jobs in the files of a directory.
-pub struct FakeFlink {
+pub(crate) struct FakeFlink {
     dir: tempfile::TempDir,
     /// While true, `GET /jobs` fails as during a leader election.
     pub has_no_leader: AtomicBool,
@@ -79,7 +79,7 @@ type Shared = State<Arc<FakeFlink>>;
 
 impl FakeFlink {
     /// Starts the server, and returns it with its address.
-    pub async fn start() -> (Arc<Self>, String) {
+    pub(crate) async fn start() -> (Arc<Self>, String) {
         let flink = Arc::new(Self {
             dir: tempfile::tempdir().unwrap(),
             has_no_leader: AtomicBool::new(false),
@@ -114,7 +114,7 @@ impl FakeFlink {
     }
 
     /// Advances the running jobs to the present, and returns the locked state.
-    pub fn memory(&self) -> MutexGuard<'_, Memory> {
+    pub(crate) fn memory(&self) -> MutexGuard<'_, Memory> {
         let mut memory = self.memory.lock();
         let Memory { executions, task_managers, .. } = &mut *memory;
         for execution in executions.values_mut().filter(|execution| self.is_running(&execution.id)) {
@@ -123,12 +123,12 @@ impl FakeFlink {
         memory
     }
 
-    pub fn is_running(&self, job: &JobId) -> bool {
+    pub(crate) fn is_running(&self, job: &JobId) -> bool {
         self.state(job).as_deref() == Some("RUNNING")
     }
 
     /// Starts a job of the class `Contract`. The job fails if its savepoint is missing.
-    pub fn submit(&self, id: &JobId, mut submission: Submission) {
+    pub(crate) fn submit(&self, id: &JobId, mut submission: Submission) {
         let mut memory = self.memory();
         if memory.ignores_savepoints {
             submission.savepoint = None;
@@ -139,13 +139,13 @@ impl FakeFlink {
     }
 
     /// Loses a job as a JobManager without high availability does when it dies, just after a checkpoint.
-    pub fn lose(&self, job: &JobId) {
+    pub(crate) fn lose(&self, job: &JobId) {
         let mut memory = self.memory();
         memory.executions.remove(job).unwrap().checkpoint();
         fs::remove_file(self.state_file(job)).unwrap();
     }
 
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         self.dir.path()
     }
 
@@ -154,14 +154,14 @@ impl FakeFlink {
     }
 
     /// Sets the job's state, and creates the job if necessary.
-    pub fn set(&self, job: &JobId, state: &str) {
+    pub(crate) fn set(&self, job: &JobId, state: &str) {
         // A request must not see an empty file.
         let file = tempfile::NamedTempFile::new_in(self.path()).unwrap();
         fs::write(&file, state).unwrap();
         file.persist(self.state_file(job)).unwrap();
     }
 
-    pub fn state(&self, job: &JobId) -> Option<String> {
+    pub(crate) fn state(&self, job: &JobId) -> Option<String> {
         fs::read_to_string(self.state_file(job)).ok().map(|state| state.trim().to_owned())
     }
 
@@ -176,13 +176,13 @@ impl FakeFlink {
     }
 
     /// Counts the JARs that were uploaded and not deleted.
-    pub fn jars(&self) -> usize {
+    pub(crate) fn jars(&self) -> usize {
         let files = fs::read_dir(self.path()).unwrap();
         files.filter(|file| file.as_ref().unwrap().file_name().to_str().unwrap().starts_with("jar.")).count()
     }
 
     /// Returns how often main() was started.
-    pub fn main_starts(&self) -> usize {
+    pub(crate) fn main_starts(&self) -> usize {
         fs::read_to_string(self.path().join("starts")).unwrap_or_default().lines().count()
     }
 }

@@ -35,7 +35,7 @@ struct MainReport {
     exit_code: Option<&'static str>,
 }
 
-pub struct Processes {
+pub(crate) struct Processes {
     kv: Arc<MemKv>,
     /// Each application's fake Flink, and its address.
     clusters: tokio::sync::Mutex<BTreeMap<JobId, (Arc<FakeFlink>, String)>>,
@@ -55,7 +55,7 @@ pub struct Processes {
 
 impl Processes {
     /// Creates an installation of Flink in `home`.
-    pub async fn install(kv: Arc<MemKv>, home: &Path) -> Arc<Self> {
+    pub(crate) async fn install(kv: Arc<MemKv>, home: &Path) -> Arc<Self> {
         let listener = TcpListener::bind(testkit::own_port()).await.unwrap();
         // The script connects through bash's `/dev/tcp`, sends its configuration directory and its arguments, and exits
         // with the code that it receives.
@@ -106,27 +106,27 @@ impl Processes {
     }
 
     /// Like [`Self::cluster`], without the address.
-    pub async fn flink(&self, application: &JobId) -> Arc<FakeFlink> {
+    pub(crate) async fn flink(&self, application: &JobId) -> Arc<FakeFlink> {
         let (flink, _) = self.cluster(application).await;
         flink
     }
 
     /// Returns the names of an application's live processes.
-    pub fn of(&self, application: &JobId) -> Vec<String> {
+    pub(crate) fn of(&self, application: &JobId) -> Vec<String> {
         self.live.lock().keys().filter(|(id, _)| id == application).map(|(_, name)| name.clone()).collect()
     }
 
-    pub fn kill(&self, application: &JobId, name: &str) {
+    pub(crate) fn kill(&self, application: &JobId, name: &str) {
         self.live.lock()[&(application.clone(), name.to_owned())].cancel();
     }
 
     /// Writes the plugin's report on the state of main(), such as `running` or `returned`, for the node to read.
-    pub fn report_main(&self, application: &JobId, report: &str) {
+    pub(crate) fn report_main(&self, application: &JobId, report: &str) {
         fs::write(&self.main_reports.lock()[application].file, report).unwrap();
     }
 
     /// Writes a last report on main(), and makes the JobManager exit with `code`.
-    pub fn exit(&self, application: &JobId, report: &str, code: &'static str) {
+    pub(crate) fn exit(&self, application: &JobId, report: &str, code: &'static str) {
         self.report_main(application, report);
         self.main_reports.lock().get_mut(application).unwrap().exit_code = Some(code);
         self.kill(application, "jobmanager");

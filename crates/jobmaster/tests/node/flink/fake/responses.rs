@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 use super::execution::{Execution, Snapshot};
 
 /// The ids of the job's two vertices.
-pub const SOURCE: &str = "000000000000000000000000000000a1";
-pub const ENRICH: &str = "000000000000000000000000000000a2";
+pub(crate) const SOURCE: &str = "000000000000000000000000000000a1";
+pub(crate) const ENRICH: &str = "000000000000000000000000000000a2";
 
 impl Execution {
     /// Returns the TaskManager of each subtask. The source has one subtask, or none while the job waits for slots.
@@ -16,7 +16,7 @@ impl Execution {
     }
 
     /// Returns a vertex's metrics. The source reads 100 records a second, and the sink receives half of them.
-    pub fn metrics(&self, vertex: &str) -> Vec<(&'static str, u64)> {
+    pub(crate) fn metrics(&self, vertex: &str) -> Vec<(&'static str, u64)> {
         let running_ms = now_ms() - self.running_since_ms;
         let records = running_ms / 10;
         // The time of all subtasks together. They are busy for a tenth of it.
@@ -53,7 +53,7 @@ impl Execution {
         names.into_iter().zip(values).chain([("read-records-complete", json!(true))]).collect()
     }
 
-    pub fn details(&self, state: &str) -> Value {
+    pub(crate) fn details(&self, state: &str) -> Value {
         let vertex = |id: &str, name: &str| {
             let count = self.subtasks_of(id).len();
             json!({
@@ -82,18 +82,18 @@ impl Execution {
         })
     }
 
-    pub fn vertex(&self, vertex: &str) -> Value {
+    pub(crate) fn vertex(&self, vertex: &str) -> Value {
         let all = self.subtasks_of(vertex);
         let subtask = |id| json!({ "status": "RUNNING", "taskmanager-id": id, "metrics": self.counters(vertex, all.len()) });
         json!({ "subtasks": all.iter().map(subtask).collect::<Value>() })
     }
 
-    pub fn requirements(&self) -> Value {
+    pub(crate) fn requirements(&self) -> Value {
         let bounds = |upper: u32| json!({ "parallelism": { "lowerBound": 1, "upperBound": upper } });
         json!({ SOURCE: bounds(1), ENRICH: bounds(self.upper_bound) })
     }
 
-    pub fn checkpoint_config(&self) -> Value {
+    pub(crate) fn checkpoint_config(&self) -> Value {
         // Flink reports an interval of `i64::MAX` if periodic checkpoints are off.
         let is_retained = self.submission.retains_checkpoints();
         json!({
@@ -105,7 +105,7 @@ impl Execution {
         })
     }
 
-    pub fn statistics(&self) -> Value {
+    pub(crate) fn statistics(&self) -> Value {
         let entry = |snapshot| self.entry(snapshot);
         let mut completed = self.history.iter().filter(|snapshot| snapshot.path.is_some());
         let failed: Vec<_> =
@@ -123,7 +123,7 @@ impl Execution {
         })
     }
 
-    pub fn checkpoint_details(&self, id: u64) -> Option<Value> {
+    pub(crate) fn checkpoint_details(&self, id: u64) -> Option<Value> {
         let snapshot = self.history.iter().find(|snapshot| snapshot.id == id)?;
         let tasks =
             |all: usize, done: usize| json!({ "num_subtasks": all, "num_acknowledged_subtasks": done });
@@ -150,7 +150,7 @@ impl Execution {
         })
     }
 
-    pub fn exceptions(&self, count: usize) -> Value {
+    pub(crate) fn exceptions(&self, count: usize) -> Value {
         let entries = self.failures.iter().rev().take(count).map(|(at_ms, trace)| {
             json!({ "exceptionName": trace.split(':').next(), "stacktrace": trace, "timestamp": at_ms })
         });

@@ -16,7 +16,7 @@ use super::responses::{ENRICH, SOURCE};
 use super::{CACHE_MS, FakeFlink, Memory, Shared, local};
 
 /// Middleware that handles these routes, and passes every other request on to the router.
-pub async fn serve(State(flink): Shared, request: Request, next: Next) -> Response {
+pub(crate) async fn serve(State(flink): Shared, request: Request, next: Next) -> Response {
     while flink.memory().is_hung {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
