@@ -96,7 +96,7 @@ async fn a_session_ends_with_its_token() {
     let revoke = |view: &View| tokens::revoke(view, "carol", Some(&revoked.0.id));
     assert_eq!(
         commit(&cluster.kv, &tokens::scope_of("carol"), revoke).await.unwrap().result,
-        [revoked.0.id.clone()]
+        [revoked.0.id.as_str()]
     );
     assert_eq!(stored_sessions(&cluster).await.len(), 3);
     // metactl of 0.6.0 deletes only the token.
