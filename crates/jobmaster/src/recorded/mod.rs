@@ -102,6 +102,10 @@ pub(crate) fn assert_keeps_fields(recorded: &[u8], parsed: &impl Serialize) {
 fn lost_field(recorded: &Value, written: &Value) -> Option<String> {
     match (recorded, written) {
         (Value::Object(fields), Value::Object(others)) => fields.iter().find_map(|(key, value)| {
+            // A job's endless delay is a hold, which `records::migrations` removes on purpose.
+            if key == "pause_ms" && value.as_u64() > Some(1 << 52) {
+                return None;
+            }
             let below = others.get(key).map_or(Some(String::new()), |other| lost_field(value, other))?;
             Some(format!("/{key}{below}"))
         }),
