@@ -117,7 +117,7 @@ struct Files {
     tables: BTreeMap<TableName, Option<Arc<Table>>>,
     /// Tables whose records must not become part of another checkpoint.
     distrusted: BTreeSet<TableName>,
-    /// The names of files that [`Tables::quarantine`] renamed before this start.
+    /// The names of damaged files that an earlier release has set aside.
     quarantined: Vec<String>,
     last_number: u64,
 }

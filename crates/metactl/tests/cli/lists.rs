@@ -95,6 +95,7 @@ fn check_tables(store: &str) {
 async fn lists_are_filtered_limited_and_complete_in_a_pipe() {
     let cluster = TestCluster::start().await;
     // The records below have no index entries. A status that this release cannot read makes the lists ignore the indexes.
+    cluster.injects("record version 99 is newer");
     write(&*cluster.kv, &[put("/job-index-status/v1".into(), &json!({ "v": 99 }))]).await;
     write(&*cluster.kv, &(0..RUNS).flat_map(finished_run).collect::<Vec<_>>()).await;
     let store = cluster.via_store();

@@ -13,7 +13,7 @@ use crate::{
     test_cluster::{TIMEOUT, TestCluster, corrupt_keeping_mtime, start_with_package, stop_all},
 };
 
-const RECONCILERS_OF_A_DISPATCHER: usize = 13;
+const RECONCILERS_OF_A_DISPATCHER: usize = 14;
 
 /// Waits until the status row of the reconciler `name` on `node` satisfies `is_expected`, and returns the row.
 async fn wait_for_row(

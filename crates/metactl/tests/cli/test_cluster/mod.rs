@@ -47,7 +47,7 @@ pub(crate) struct TestCluster {
     pub shutdown: Shutdown,
     pki: TestPki,
     admin: TestCert,
-    _log: Log,
+    log: Log,
 }
 
 /// The exit code and the output of a command.
@@ -107,7 +107,12 @@ impl TestCluster {
         // The dispatcher has a session once it has registered in the store.
         let mut session = dispatcher.session.clone();
         tokio::time::timeout(TIMEOUT, session.wait_for(Option::is_some)).await.unwrap().unwrap();
-        Self { dir, replica, kv, dispatcher, shutdown, pki, admin, _log: log }
+        Self { dir, replica, kv, dispatcher, shutdown, pki, admin, log }
+    }
+
+    /// Declares a part of the log lines that the test causes.
+    pub(crate) fn injects(&self, text: &str) {
+        self.log.faults.injects(text);
     }
 
     /// Issues a node's certificate. Returns its options, and a function that connects it in the current runtime.
