@@ -125,7 +125,7 @@ class AsyncDeployments:
                 generation = _awaited_generation(deployment, self._applied.get(name))
             subject = f"generation {generation} of deployment {name}"
             found = next((row for row in deployment.generations if row.number == generation), None)
-            if found is None:
+            if found is None or found.outcome is None:
                 raise NotFoundError(f"{subject} does not exist, or is no longer retained", "NOT_FOUND")
             result, message = found.outcome.result, f"deployment {name} is {deployment.status}: {found.outcome.message}"
             if result != "pending":

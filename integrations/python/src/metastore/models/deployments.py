@@ -127,7 +127,7 @@ class Generation(Model):
     created_at: Time
     created_by: str | None = None
     flink_version: str | None = None
-    outcome: GenerationOutcome
+    outcome: GenerationOutcome | None = None
 
 
 class Savepoint(Model):
