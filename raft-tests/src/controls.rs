@@ -4,7 +4,7 @@
 //! xtask prove --controls` enables one bug in each simulator process, and tries seeds until a listed checker reports
 //! it.
 
-use meta_types::controls::Control;
+use kv_types::controls::Control;
 
 /// An injected bug and how it must be detected.
 #[derive(Debug, Clone, Copy)]
@@ -75,7 +75,7 @@ pub const BUG_DETECTIONS: [BugDetection; Control::ALL.len()] = [
 /// Enables an injected bug. Panics if the build lacks the feature `positive-controls`.
 pub fn enable(control: Option<Control>) {
     #[cfg(feature = "positive-controls")]
-    meta_types::controls::set(control);
+    kv_types::controls::set(control);
     #[cfg(not(feature = "positive-controls"))]
     assert!(control.is_none(), "this build has no injected bugs");
 }
@@ -84,8 +84,8 @@ pub fn enable(control: Option<Control>) {
 pub fn disable() -> u64 {
     #[cfg(feature = "positive-controls")]
     {
-        let hits = meta_types::controls::passed();
-        meta_types::controls::set(None);
+        let hits = kv_types::controls::passed();
+        kv_types::controls::set(None);
         hits
     }
     #[cfg(not(feature = "positive-controls"))]

@@ -21,7 +21,7 @@ pub mod workload;
 
 use std::time::Duration;
 
-use meta_client::{EtcdKv, EtcdOptions};
+use kv_client::{EtcdKv, EtcdOptions};
 use serde_json::{Value, json};
 use testkit::{Cluster, ClusterOptions, Rest, eventually_async};
 

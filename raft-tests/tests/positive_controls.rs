@@ -1,7 +1,7 @@
 //! Injects bugs (`Control`s) into the planners, the functions that build the job service's transactions. The simulated
 //! workload runs on one state machine without Raft, and its checkers must catch each bug within a few seeds.
 
-use meta_types::controls::{Control, passed, set};
+use kv_types::controls::{Control, passed, set};
 use raft_tests::workload::testing::{check, run};
 
 const FAULT_SECONDS: u64 = 20; // Length of the fault phase, in virtual time.

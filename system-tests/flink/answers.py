@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""answers.py FLINK_HOME METASTORED DIR: what a Flink cluster was asked once (crates/flink-rest/testdata), asked again of a
+"""answers.py FLINK_HOME METASTORED DIR: what a Flink cluster was asked once (crates/domain/flink-api/testdata), asked again of a
 dispatcher before one. Status, names of fields, and states have to be the recorded ones; what may differ says why.
 
 Uploads are left out: the dispatcher's own test replays them. A GET has some seconds to come to its answer.
@@ -12,7 +12,7 @@ import zipfile
 
 from scene import HERE, Metastore, ask, check_quietly, stage, until, upload
 
-RECORDED = HERE.parents[1] / "crates/flink-rest/testdata"
+RECORDED = HERE.parents[1] / "crates/domain/flink-api/testdata"
 SAVEPOINTS = "/var/lib/flink/savepoints"
 PATIENCE = 15
 STATES = {"ForeverJob": "RUNNING", "FailTask": "FAILED"}

@@ -29,9 +29,9 @@ pub(crate) fn user_command(program: &Path, args: &[&str], dir: &Path) -> Command
     command
 }
 
-/// Compares jemalloc's own report of its options with those in `crates/metastored/src/allocator.rs`.
+/// Compares jemalloc's own report of its options with those in `crates/programs/metastored/src/allocator.rs`.
 pub(crate) fn check_allocator(metastored: &Path) -> anyhow::Result<()> {
-    let source = fs::read_to_string(tools::root().join("crates/metastored/src/allocator.rs"))?;
+    let source = fs::read_to_string(tools::root().join("crates/programs/metastored/src/allocator.rs"))?;
     // The settings are the file's first byte string: `b"KEY:VALUE,KEY:VALUE\0"`.
     let settings = source.split_once("b\"").and_then(|(_, rest)| rest.split_once("\\0"));
     let output =

@@ -7,7 +7,7 @@ use anyhow::ensure;
 
 use crate::tools;
 
-const DIRECTORY: &str = "crates/dispatcher/console";
+const DIRECTORY: &str = "crates/clients/dispatcher/console";
 
 /// Installs the locked packages, and returns the command that runs the npm script `name`.
 pub(crate) fn script(name: &str) -> anyhow::Result<Command> {

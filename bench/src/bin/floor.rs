@@ -10,13 +10,13 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
-use futures_util::Stream;
-use meta_api::pb::etcdserverpb::kv_server::{Kv, KvServer};
-use meta_api::pb::etcdserverpb::{
+use etcd_api::pb::etcdserverpb::kv_server::{Kv, KvServer};
+use etcd_api::pb::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
     RangeRequest, RangeResponse, RangeStreamResponse, ResponseHeader, TxnRequest, TxnResponse,
 };
-use meta_api::pb::mvccpb::KeyValue;
+use etcd_api::pb::mvccpb::KeyValue;
+use futures_util::Stream;
 use tokio::sync::{mpsc, oneshot};
 use tonic::{Request, Response, Status};
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use meta_store::{LogEntry, Position, RealDisk, Wal, WalOptions};
+use raft_storage::{LogEntry, Position, RealDisk, Wal, WalOptions};
 
 const PAYLOAD_BYTES: usize = 256;
 const DURATION: Duration = Duration::from_secs(2);

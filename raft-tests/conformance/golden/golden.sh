@@ -2,7 +2,7 @@
 # golden.sh DIR HOST:PORT: what the empty one-member server there answers to golden.py, into DIR/answers.txt.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
-protos=$here/../../../crates/meta-api/proto
+protos=$here/../../../crates/store/etcd-api/proto
 python=$(bash "$here/../get-python.sh" "$1")
 mkdir -p "$1/protos"
 "$python" -m grpc_tools.protoc -I "$protos" --python_out="$1/protos" --grpc_python_out="$1/protos" "$protos"/*.proto

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use meta_client::{EtcdKv, EtcdOptions, Kv};
-use meta_types::{PutRequest, RangeRequest};
+use kv_client::{EtcdKv, EtcdOptions, Kv};
+use kv_types::{PutRequest, RangeRequest};
 use rand::RngExt;
 
 /// Concurrent writers. Each has its own slots and one write in flight.

@@ -10,8 +10,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use meta_types::codec::encode_body;
-use meta_types::{Command, LeaseId, Op, Rejection, Response};
+use kv_types::codec::encode_body;
+use kv_types::{Command, LeaseId, Op, Rejection, Response};
 
 use super::replay::{Committed, Replay};
 use super::{Finding, Findings};

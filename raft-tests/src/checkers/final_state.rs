@@ -1,6 +1,6 @@
 //! Checks convergence: after recovery, every replica has the same state, which equals the replay of the committed log.
 
-use meta_types::Revision;
+use kv_types::Revision;
 
 use super::replay::Replay;
 use super::{Finding, Findings};

@@ -17,7 +17,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use meta_types::{Command, LeaseId, Response};
+use kv_types::{Command, LeaseId, Response};
 
 use super::replay::{Committed, LogEntry, Replay};
 use super::{Finding, Findings};

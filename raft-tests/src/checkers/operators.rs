@@ -10,9 +10,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use meta_api::snapshot::Reader;
-use meta_core::{Core, EntryPosition, Snapshot};
-use meta_types::{AlarmKind, KeyRange, RangeRequest, Revision};
+use etcd_api::snapshot::Reader;
+use kv_types::{AlarmKind, KeyRange, RangeRequest, Revision};
+use state_machine::{Core, EntryPosition, Snapshot};
 
 use super::replay::{LogEntry, Replay};
 use super::{Finding, Findings};

@@ -1,12 +1,12 @@
-//! Replays the committed log on the real state machine (`meta_core`) and on a naive reference model (`meta_model`), and
+//! Replays the committed log on the real state machine (`state_machine`) and on a naive reference model (`reference_model`), and
 //! reports any disagreement between them. The other checkers compare the clients' history with this replay.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use meta_core::{Core, EntryPosition};
-use meta_model::Model;
-use meta_types::{Batch, Command, Origin, Outcome, Revision, RevisionEvents};
+use kv_types::{Batch, Command, Origin, Outcome, Revision, RevisionEvents};
+use reference_model::Model;
+use state_machine::{Core, EntryPosition};
 
 use super::{Finding, Findings};
 
@@ -142,19 +142,22 @@ impl Replay {
         let seqs: Vec<u64> = actual.outcomes.iter().map(|(seq, _)| *seq).collect();
         let model_seqs: Vec<u64> = expected.iter().map(|result| result.seq).collect();
         if seqs != model_seqs {
-            disagree(format!("meta_core executed the commands {seqs:?}, the model {model_seqs:?}"));
+            disagree(format!("state_machine executed the commands {seqs:?}, the model {model_seqs:?}"));
         }
         for ((seq, outcome), model) in actual.outcomes.iter().zip(&expected) {
             if *outcome != model.outcome {
-                disagree(format!("command {seq}: meta_core says {outcome:?}, the model {:?}", model.outcome));
+                disagree(format!(
+                    "command {seq}: state_machine says {outcome:?}, the model {:?}",
+                    model.outcome
+                ));
             }
         }
         let events: Vec<RevisionEvents> = expected.iter().flat_map(|result| result.events.clone()).collect();
         if events != actual.events() {
-            disagree(format!("meta_core wrote {:?}, the model {events:?}", actual.written));
+            disagree(format!("state_machine wrote {:?}, the model {events:?}", actual.written));
         }
         if self.core.lease_time_ms() != self.model.leases.now_ms() {
-            disagree("meta_core and the model differ in lease time".into());
+            disagree("state_machine and the model differ in lease time".into());
         }
         for result in expected {
             let Some(command) = commands.get(&result.seq) else { continue };

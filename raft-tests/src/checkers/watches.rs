@@ -18,7 +18,7 @@
 
 use std::time::Duration;
 
-use meta_types::{Event, EventKind, KeyRange, Revision};
+use kv_types::{Event, EventKind, KeyRange, Revision};
 
 use super::replay::Replay;
 use super::{Finding, Findings};

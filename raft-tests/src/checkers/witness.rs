@@ -11,7 +11,7 @@
 
 use std::time::Duration;
 
-use meta_types::{Op, OpReply, Rejection, Revision, Txn, TxnReply};
+use kv_types::{Op, OpReply, Rejection, Revision, Txn, TxnReply};
 
 use super::exactly_once::{Matching, reply_matches};
 use super::replay::Replay;

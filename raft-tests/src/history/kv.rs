@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use meta_client::KvError;
-use meta_types::{
+use kv_client::KvError;
+use kv_types::{
     DeleteRangeReply, DeleteRangeRequest, LeaseId, PutReply, PutRequest, RangeReply, RangeRequest, Revision,
     Txn, TxnReply,
 };

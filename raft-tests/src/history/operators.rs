@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use meta_types::Revision;
+use kv_types::Revision;
 
 use super::Timestamp;
 

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use meta_client::WatchRequest;
-use meta_types::Revision;
+use kv_client::WatchRequest;
+use kv_types::Revision;
 use parking_lot::Mutex;
 
 use super::{

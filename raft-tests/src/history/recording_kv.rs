@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::StreamExt;
-use meta_client::{Kv, KvError, LeaseGranted, Revisioned, WatchBatch, WatchRequest, Watcher};
-use meta_types::{
+use kv_client::{Kv, KvError, LeaseGranted, Revisioned, WatchBatch, WatchRequest, Watcher};
+use kv_types::{
     DeleteRangeReply, DeleteRangeRequest, LeaseId, PutReply, PutRequest, RangeReply, RangeRequest, Revision,
     Txn, TxnReply,
 };

@@ -2,7 +2,7 @@
 //! A *run* is a client's request to start a job. A node starts a process for the run, which executes a *package* (the
 //! user's code). The run completes once that process reports that it has *created* the job.
 
-use meta_types::Revision;
+use kv_types::Revision;
 
 use super::Timestamp;
 

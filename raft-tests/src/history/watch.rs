@@ -1,7 +1,7 @@
 //! Defines the record of a watch: its request and all its responses.
 
-use meta_client::WatchRequest;
-use meta_types::{Event, Revision};
+use kv_client::WatchRequest;
+use kv_types::{Event, Revision};
 
 use super::Timestamp;
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use meta_types::Revision;
+use kv_types::Revision;
 
 use super::step::{Invariant, Step};
 use super::view::ReplicaId;

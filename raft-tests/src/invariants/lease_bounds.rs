@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use meta_types::limits::MIN_LEASE_TTL_S;
+use kv_types::limits::MIN_LEASE_TTL_S;
 
 use super::step::{Invariant, Step};
 

@@ -2,7 +2,7 @@
 //!
 //! Gaps between revisions are found by `sim::verdict`, which compares the observed revisions with a replay of the log.
 
-use meta_types::Revision;
+use kv_types::Revision;
 
 use super::step::{Invariant, Step};
 

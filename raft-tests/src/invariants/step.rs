@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use meta_types::Revision;
+use kv_types::Revision;
 
 use super::ledger::{Conflict, Ledger};
 use super::mirror::{LogEffects, LogMirror};

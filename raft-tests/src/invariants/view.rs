@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use meta_types::Revision;
+use kv_types::Revision;
 
 /// A replica's id.
 pub type ReplicaId = u64;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use meta_types::seams::Clock;
+use kv_types::seams::Clock;
 use parking_lot::Mutex;
 
 /// Returns the virtual time since the start of the run. Call it only on a simulated host.

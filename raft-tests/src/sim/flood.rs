@@ -7,10 +7,10 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
+use etcd_api::status::TOO_MANY_REQUESTS;
 use futures_util::future::join_all;
-use meta_api::status::TOO_MANY_REQUESTS;
-use meta_client::{EtcdOptions, Kv};
-use meta_types::PutRequest;
+use kv_client::{EtcdOptions, Kv};
+use kv_types::PutRequest;
 
 use super::net;
 use super::rng::SimRng;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use meta_types::AlarmKind;
+use kv_types::AlarmKind;
 
 use super::clock::NOMINAL_RATE;
 use super::fault::{Fault, Kind, Split};

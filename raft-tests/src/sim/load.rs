@@ -7,8 +7,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use meta_client::{EtcdOptions, Kv, KvError};
-use meta_types::{PutRequest, RangeRequest};
+use kv_client::{EtcdOptions, Kv, KvError};
+use kv_types::{PutRequest, RangeRequest};
 use records::{Scope, View};
 use tokio::sync::watch;
 

@@ -8,12 +8,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use meta_api::pb::v3electionpb::election_client::ElectionClient;
-use meta_api::pb::v3electionpb::{CampaignRequest, LeaderKey, ResignRequest};
-use meta_api::pb::v3lockpb::lock_client::LockClient;
-use meta_api::pb::v3lockpb::{LockRequest, UnlockRequest};
-use meta_client::Kv as _;
-use meta_types::{Compare, LeaseId, Op, RangeRequest, Txn};
+use etcd_api::pb::v3electionpb::election_client::ElectionClient;
+use etcd_api::pb::v3electionpb::{CampaignRequest, LeaderKey, ResignRequest};
+use etcd_api::pb::v3lockpb::lock_client::LockClient;
+use etcd_api::pb::v3lockpb::{LockRequest, UnlockRequest};
+use kv_client::Kv as _;
+use kv_types::{Compare, LeaseId, Op, RangeRequest, Txn};
 use tonic::transport::Channel;
 
 use super::operator::{with_deadline, with_timeout};

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use meta_store::{Disk, MemDisk};
+use raft_storage::{Disk, MemDisk};
 
 use super::rng::SimRng;
 use super::world::World;

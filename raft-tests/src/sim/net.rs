@@ -3,10 +3,10 @@
 use std::io;
 use std::net::SocketAddr;
 
+use consensus::{BoxFuture, Connection, Incoming, Listener, Net};
 use hyper_util::rt::TokioIo;
-use meta_client::{EtcdKv, EtcdOptions, KvError, etcd};
-use meta_raft::{BoxFuture, Connection, Incoming, Listener, Net};
-use meta_types::seams::Rng;
+use kv_client::{EtcdKv, EtcdOptions, KvError, etcd};
+use kv_types::seams::Rng;
 use std::sync::Arc;
 use tonic::transport::{Channel, Uri};
 use turmoil::net::{TcpListener, TcpStream};

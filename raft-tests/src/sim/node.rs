@@ -6,10 +6,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use meta_raft::{CheckpointKind, CheckpointOptions, MemberChange, Net, RaftHandle, RaftOptions, Seams};
-use meta_replica::{Ports, Replica, ReplicaOptions, StartError};
-use meta_store::{Disk, MemDisk, MemDiskFaults, WalOptions};
-use process_kit::Shutdown;
+use consensus::{CheckpointKind, CheckpointOptions, MemberChange, Net, RaftHandle, RaftOptions, Seams};
+use raft_storage::{Disk, MemDisk, MemDiskFaults, WalOptions};
+use replica::{Ports, Replica, ReplicaOptions, StartError};
+use server_runtime::Shutdown;
 use tokio::sync::mpsc;
 
 use super::bandwidth::LimitedNet;
@@ -135,7 +135,7 @@ impl Node {
             self.net.bind(&format!("0.0.0.0:{}", self.peer_port.get())).await.map_err(StartError::Address)?;
         let ports = Ports { client: bind(CLIENT_PORT).await?, peer, metrics: None };
         let options = self.options();
-        let address = |port: &dyn meta_raft::Listener| port.local_addr().map_err(StartError::Address);
+        let address = |port: &dyn consensus::Listener| port.local_addr().map_err(StartError::Address);
         let mut raft = options.raft(address(&*ports.client)?, address(&*ports.peer)?)?;
         self.shrink_storage(&mut raft);
         if self.setting.is_flooded {

@@ -8,8 +8,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use meta_raft::{Inspection, RaftHandle};
-use meta_store::{Position, Wal};
+use consensus::{Inspection, RaftHandle};
+use raft_storage::{Position, Wal};
 
 use super::node::Node;
 use super::trace::Trace;
@@ -343,8 +343,8 @@ mod tests {
     use std::path::Path;
     use std::sync::Arc;
 
-    use meta_store::disk::MemDisk;
-    use meta_store::{LogEntry, WalOptions};
+    use raft_storage::disk::MemDisk;
+    use raft_storage::{LogEntry, WalOptions};
 
     use super::*;
 

@@ -5,13 +5,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use meta_api::convert::{range_reply_from_wire, range_request_to_wire};
-use meta_api::pb::etcdserverpb as pb;
-use meta_api::pb::etcdserverpb::alarm_request::AlarmAction;
-use meta_api::pb::etcdserverpb::cluster_client::ClusterClient;
-use meta_api::pb::etcdserverpb::kv_client::KvClient;
-use meta_api::pb::etcdserverpb::maintenance_client::MaintenanceClient;
-use meta_types::{RangeReply, RangeRequest, Revision};
+use etcd_api::convert::{range_reply_from_wire, range_request_to_wire};
+use etcd_api::pb::etcdserverpb as pb;
+use etcd_api::pb::etcdserverpb::alarm_request::AlarmAction;
+use etcd_api::pb::etcdserverpb::cluster_client::ClusterClient;
+use etcd_api::pb::etcdserverpb::kv_client::KvClient;
+use etcd_api::pb::etcdserverpb::maintenance_client::MaintenanceClient;
+use kv_types::{RangeReply, RangeRequest, Revision};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 

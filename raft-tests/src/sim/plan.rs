@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use meta_raft::Timing;
+use consensus::Timing;
 
 use super::fault::{Fault, Kind};
 use super::liveness::Liveness;

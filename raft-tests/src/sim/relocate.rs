@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use meta_raft::MemberChange;
+use consensus::MemberChange;
 
 use super::world::World;
 

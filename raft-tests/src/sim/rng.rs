@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use meta_types::seams::Rng;
+use kv_types::seams::Rng;
 use parking_lot::Mutex;
 
 /// The parameters of the 64-bit FNV-1a hash.

@@ -12,7 +12,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use meta_types::controls::Control;
+use kv_types::controls::Control;
 
 use super::inject::Faults;
 use super::load::Load;

@@ -1,8 +1,8 @@
 //! Runs the final checks: rebuilds the committed log from the observed entries, and checks the clients' history and
 //! every observed replica state against it.
 
-use meta_client::Snapshot;
-use meta_raft::LoggedEntry;
+use consensus::LoggedEntry;
+use kv_client::Snapshot;
 use records::invariants::{invariants, step_violations};
 use records::{Scope, View};
 
@@ -91,7 +91,7 @@ fn committed_log(world: &World) -> Result<Vec<LogEntry>, String> {
 }
 
 fn final_states(world: &World) -> Vec<FinalState> {
-    let state = |handle: meta_raft::RaftHandle| {
+    let state = |handle: consensus::RaftHandle| {
         let core = handle.core();
         let core = core.read();
         FinalState {

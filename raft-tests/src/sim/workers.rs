@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use meta_raft::{BoxFuture, Workers};
+use consensus::{BoxFuture, Workers};
 
 use super::rng::SimRng;
 

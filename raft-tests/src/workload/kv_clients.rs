@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use meta_client::{Kv, KvError, Revisioned};
-use meta_types::{
+use kv_client::{Kv, KvError, Revisioned};
+use kv_types::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyRange, Op, PutRequest, RangeReply,
     RangeRequest, Revision, SortOrder, SortTarget, Txn, TxnReply,
 };

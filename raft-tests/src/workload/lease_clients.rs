@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use meta_client::{Kv, KvError};
-use meta_types::{LeaseId, PutRequest, RangeRequest};
+use kv_client::{Kv, KvError};
+use kv_types::{LeaseId, PutRequest, RangeRequest};
 use tokio::time::Instant;
 
 use super::env::Client;

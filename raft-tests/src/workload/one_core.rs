@@ -7,15 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use etcd_api::status::{ErrorClass, classify, refusal_to_status};
 use futures_util::{StreamExt, stream};
-use meta_api::status::{ErrorClass, classify, refusal_to_status};
-use meta_client::{Kv, KvError, LeaseGranted, Progress, Revisioned, WatchBatch, WatchRequest, Watcher};
-use meta_core::{Core, EntryPosition, Snapshot};
-use meta_types::{
+use kv_client::{Kv, KvError, LeaseGranted, Progress, Revisioned, WatchBatch, WatchRequest, Watcher};
+use kv_types::{
     Batch, Command, DeleteRangeReply, DeleteRangeRequest, Event, LeaseId, LeaseStamp, Origin, PutReply,
     PutRequest, RangeReply, RangeRequest, Rejection, Response, Revision, Sequenced, Txn, TxnReply,
 };
 use parking_lot::Mutex;
+use state_machine::{Core, EntryPosition, Snapshot};
 use tokio::sync::Notify;
 
 use super::env::WorkloadRng;
@@ -232,12 +232,12 @@ impl OneCore {
 
 fn read_records(core: &Core) -> records::View {
     let ranges = records::Scope::everything().and_indexes().ranges().to_vec();
-    let read = |range: &meta_types::KeyRange| {
+    let read = |range: &kv_types::KeyRange| {
         let request = RangeRequest { range: range.clone(), ..RangeRequest::default() };
         core.range(&request).map(|reply| reply.kvs).unwrap_or_default()
     };
     let kvs: Vec<_> = ranges.iter().flat_map(read).collect();
-    meta_client::Snapshot::new(core.revision(), ranges, kvs).into()
+    kv_client::Snapshot::new(core.revision(), ranges, kvs).into()
 }
 
 fn unknown_outcome() -> KvError {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use meta_client::Kv;
+use kv_client::Kv;
 use tokio::sync::watch;
 
 use super::one_core::OneCore;

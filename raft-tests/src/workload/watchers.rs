@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use meta_client::{Kv, KvError, WatchRequest};
-use meta_types::{KeyRange, Revision};
+use kv_client::{Kv, KvError, WatchRequest};
+use kv_types::{KeyRange, Revision};
 
 use super::env::Client;
 

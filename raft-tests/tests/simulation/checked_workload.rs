@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use meta_client::Kv;
+use kv_client::Kv;
 use raft_tests::checkers::{Evidence, LeaseRules, Limits, Recorded, Replay, check_all, final_state};
 use raft_tests::history::{Clock, Recorder};
 use raft_tests::workload::one_core::OneCore;

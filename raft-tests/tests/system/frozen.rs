@@ -2,8 +2,8 @@
 //! off from the store. A job's first attempt must be dead before the second starts, and the store must reject the writes
 //! of the job's former node. For more rounds, run `ROUNDS=20 cargo test --test system frozen:: -- --nocapture`.
 
-use meta_client::{Commit, EtcdKv, EtcdOptions, commit};
-use meta_types::Revision;
+use kv_client::{Commit, EtcdKv, EtcdOptions, commit};
+use kv_types::Revision;
 use raft_tests::process_faults::{Stopped, children, descendants, is_gone, send};
 use raft_tests::rounds::{STEADY_LEASE, steady_leases};
 use raft_tests::{JobCluster, RECOVERY, job_of, job_reaches, owner_of, run_request, store_client};

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use meta_client::{EtcdKv, EtcdOptions, Kv, KvError};
-use meta_types::{KeyRange, PutRequest, RangeRequest};
+use kv_client::{EtcdKv, EtcdOptions, Kv, KvError};
+use kv_types::{KeyRange, PutRequest, RangeRequest};
 use parking_lot::Mutex;
 use raft_tests::process_faults::{is_gone, leader, send};
 use raft_tests::{RECOVERY, store_client};

@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 
 use futures_util::StreamExt as _;
-use meta_client::{EtcdOptions, Kv as _, WatchRequest};
-use meta_types::{Event, KeyRange};
+use kv_client::{EtcdOptions, Kv as _, WatchRequest};
+use kv_types::{Event, KeyRange};
 use raft_tests::{JobCluster, RECOVERY, job_of, job_reaches, run_request, store_client};
 use testkit::eventually_async;
 

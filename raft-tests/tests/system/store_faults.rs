@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
-use meta_client::{EtcdKv, EtcdOptions, Kv};
-use meta_types::{PutRequest, RangeRequest, Revision};
+use kv_client::{EtcdKv, EtcdOptions, Kv};
+use kv_types::{PutRequest, RangeRequest, Revision};
 use parking_lot::Mutex;
 use raft_tests::process_faults::{Stopped, leader};
 use raft_tests::{RECOVERY, store_client};

@@ -2,7 +2,7 @@
 
     python3 -m systest.benchmarks.autoscaling_recordings FLINK_HOME METASTORED DIR [KIND]...
 
-It writes crates/records/testdata/readings/KIND.jsonl. Each line is `[PHASE, READING]`. The jobs keep a parallelism of 2, with
+It writes crates/domain/records/testdata/readings/KIND.jsonl. Each line is `[PHASE, READING]`. The jobs keep a parallelism of 2, with
 which they can process 40 records a second.
 """
 import json
@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 from systest.harness.autoscaled import Autoscaled, AutoscalingFixture
 from systest.harness.paths import ROOT, path_arguments
 
-RECORDINGS = ROOT / "crates/records/testdata/readings"
+RECORDINGS = ROOT / "crates/domain/records/testdata/readings"
 
 
 class LoadPhase(NamedTuple):

@@ -15,9 +15,9 @@ from systest.harness.checks import check_quietly
 from systest.harness.paths import ROOT
 
 # A test of the dispatcher keeps this file equal to the router.
-REST_TABLE = ROOT / "crates/dispatcher/tests/rest/access/routes.txt"
-CONSOLE_ROUTER = ROOT / "crates/dispatcher/src/console/mod.rs"
-RECORD_KINDS = ROOT / "crates/record-kinds/src/table.rs"
+REST_TABLE = ROOT / "crates/clients/dispatcher/tests/rest/access/routes.txt"
+CONSOLE_ROUTER = ROOT / "crates/clients/dispatcher/src/console/mod.rs"
+RECORD_KINDS = ROOT / "crates/store/reserved-keys/src/table.rs"
 PARAMETER = re.compile(r"\{\*?(.*?)}")
 # The values of each path parameter.
 Names = Mapping[str, Sequence[str]]

@@ -1,4 +1,4 @@
-//! Tests the web console in headless Chromium, against a secured cluster (`crates/dispatcher/console/tests`).
+//! Tests the web console in headless Chromium, against a secured cluster (`crates/clients/dispatcher/console/tests`).
 
 use super::{Outcome, on_path};
 use crate::{npm, shipped, tools};

@@ -299,8 +299,8 @@ mod tests {
     #[test]
     fn every_supported_line_has_recorded_responses() {
         for version in super::supported_releases() {
-            let file =
-                crate::tools::root().join(format!("crates/flink-rest/testdata/responses/{version}.json"));
+            let file = crate::tools::root()
+                .join(format!("crates/domain/flink-api/testdata/responses/{version}.json"));
             assert!(
                 file.is_file(),
                 "run METASTORE_RECORD_FLINK=1 cargo xtask conformance flink-contract --flink {version}"

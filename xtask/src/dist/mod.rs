@@ -13,7 +13,7 @@ use anyhow::{Context as _, bail};
 use crate::shipped::{self, BINARIES};
 use crate::{flink_plugin, installed, tidy, tools};
 
-/// The text that `meta_types::controls` leaves in a binary with the simulator's injected bugs, which must not ship.
+/// The text that `kv_types::controls` leaves in a binary with the simulator's injected bugs, which must not ship.
 const INJECTED_BUGS_MARKER: &[u8] = concat!("known bugs are ", "built in").as_bytes();
 
 /// Builds and writes `metastore-VERSION-linux-ARCH.tar.gz` into `out`, and then a `.deb` and an `.rpm` of it.

@@ -45,7 +45,7 @@ fn violations_of(package: &Package, with_feature: &BTreeSet<&str>) -> Vec<String
     violations
 }
 
-/// Every crate with the feature passes it on to `meta-types`, so forwarding it to any dependency is enough for that crate.
+/// Every crate with the feature passes it on to `kv-types`, so forwarding it to any dependency is enough for that crate.
 fn forwarded_by_another(dependency: &str, forwarded: &[String]) -> bool {
-    dependency == "meta-types" && !forwarded.is_empty()
+    dependency == "kv-types" && !forwarded.is_empty()
 }

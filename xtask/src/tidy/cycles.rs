@@ -12,14 +12,14 @@ use crate::tools;
 
 /// A crate that does not exist is skipped.
 const CRATES: &[&str] = &[
-    "cluster-member",
-    "dispatcher",
-    "icp-store",
-    "jobmaster",
-    "meta-raft",
-    "meta-replica",
-    "metactl",
-    "records",
+    "domain/client-runtime",
+    "clients/dispatcher",
+    "domain/package-files",
+    "clients/jobmaster",
+    "store/consensus",
+    "store/replica",
+    "programs/metactl",
+    "domain/records",
 ];
 /// Top-level modules that are not part of the layering.
 const IGNORED: &[&str] = &["bin", "main"];

@@ -8,9 +8,9 @@ use cargo_metadata::MetadataCommand;
 /// `(crate, feature)`: the Cargo features that only tests may turn on. `positive-controls` compiles in the injected bugs.
 const TEST_ONLY: [(&str, &str); 4] = [
     ("tokio", "test-util"),
-    ("meta-client", "testing"),
+    ("kv-client", "testing"),
     ("records", "testing"),
-    ("meta-types", "positive-controls"),
+    ("kv-types", "positive-controls"),
 ];
 
 fn root() -> &'static Path {

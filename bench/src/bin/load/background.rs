@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use clap::ValueEnum;
-use meta_api::pb::etcdserverpb::{CompactionRequest, DefragmentRequest, RangeRequest, SnapshotRequest};
+use etcd_api::pb::etcdserverpb::{CompactionRequest, DefragmentRequest, RangeRequest, SnapshotRequest};
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
-use meta_api::pb::etcdserverpb::PutRequest;
-use meta_api::pb::etcdserverpb::kv_client::KvClient;
-use meta_api::pb::etcdserverpb::lease_client::LeaseClient;
-use meta_api::pb::etcdserverpb::maintenance_client::MaintenanceClient;
-use meta_api::pb::etcdserverpb::watch_client::WatchClient;
-use meta_client::etcd::TlsDialer;
+use etcd_api::pb::etcdserverpb::PutRequest;
+use etcd_api::pb::etcdserverpb::kv_client::KvClient;
+use etcd_api::pb::etcdserverpb::lease_client::LeaseClient;
+use etcd_api::pb::etcdserverpb::maintenance_client::MaintenanceClient;
+use etcd_api::pb::etcdserverpb::watch_client::WatchClient;
+use kv_client::etcd::TlsDialer;
 use tls_kit::{Setting, Tls, TlsOptions};
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};

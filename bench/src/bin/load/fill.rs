@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::Result;
 use bytes::Bytes;
-use meta_api::pb::etcdserverpb::{TxnRequest, request_op::Request};
+use etcd_api::pb::etcdserverpb::{TxnRequest, request_op::Request};
 use rand::Rng as _;
 use tokio::task::JoinSet;
 

@@ -1,9 +1,9 @@
 //! Opens one watch for each key, and measures the servers' memory while they are all open.
 
 use anyhow::{Context as _, Result, ensure};
+use etcd_api::pb::etcdserverpb::watch_request::RequestUnion;
+use etcd_api::pb::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use futures_util::{StreamExt as _, stream};
-use meta_api::pb::etcdserverpb::watch_request::RequestUnion;
-use meta_api::pb::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use serde_json::Value;
 
 use crate::client::connect_watches;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
-use meta_api::pb::etcdserverpb::{LeaseGrantRequest, PutRequest, RangeRequest};
+use etcd_api::pb::etcdserverpb::{LeaseGrantRequest, PutRequest, RangeRequest};
 use tokio::task::JoinSet;
 
 use crate::client::{Client, put};

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
-use meta_api::pb::etcdserverpb::{
+use etcd_api::pb::etcdserverpb::{
     Compare, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, compare,
     request_op::Request, response_op::Response,
 };
-use meta_api::status::TOO_MANY_REQUESTS;
+use etcd_api::status::TOO_MANY_REQUESTS;
 use rand::rngs::StdRng;
 use rand::{Rng as _, RngExt as _, SeedableRng as _};
 use serde_json::Value;

@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use etcd_api::pb::etcdserverpb::watch_client::WatchClient;
+use etcd_api::pb::etcdserverpb::watch_request::RequestUnion;
+use etcd_api::pb::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use futures_util::{StreamExt as _, stream};
-use meta_api::pb::etcdserverpb::watch_client::WatchClient;
-use meta_api::pb::etcdserverpb::watch_request::RequestUnion;
-use meta_api::pb::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use serde_json::Value;
 use tokio::task::JoinSet;
 use tonic::Streaming;

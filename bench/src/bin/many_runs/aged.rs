@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use meta_client::{EtcdKv, EtcdOptions, Kv as _};
-use meta_types::RangeRequest;
+use kv_client::{EtcdKv, EtcdOptions, Kv as _};
+use kv_types::RangeRequest;
 use raft_tests::measurements::{Latencies, rss_mib};
 use raft_tests::process_faults::{is_gone, processes_of, send};
 use raft_tests::{job_of, job_reaches};

@@ -7,8 +7,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use meta_client::{EtcdKv, EtcdOptions, Kv as _};
-use meta_types::{Op, RangeRequest, Txn};
+use kv_client::{EtcdKv, EtcdOptions, Kv as _};
+use kv_types::{Op, RangeRequest, Txn};
 use raft_tests::measurements::Latencies;
 use reqwest::multipart::{Form, Part};
 use serde_json::Value;
@@ -65,7 +65,7 @@ struct PageTimes {
 async fn page_times(http: &reqwest::Client, urls: &[String]) -> Result<Vec<PageTimes>> {
     tokio::time::sleep(history::SETTLE).await;
     // Node.js runs this script, which prints one line per URL: the time that Chromium takes to draw the page.
-    let script = testkit::binaries::root().join("crates/dispatcher/console/tests/load-time.js");
+    let script = testkit::binaries::root().join("crates/clients/dispatcher/console/tests/load-time.js");
     let output = tokio::process::Command::new("node").arg(script).args(urls).output().await?;
     ensure!(output.status.success(), "load-time.js failed: {}", String::from_utf8_lossy(&output.stderr));
     let mut times = Vec::new();

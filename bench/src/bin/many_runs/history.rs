@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use meta_client::{EtcdKv, EtcdOptions, Kv as _, Stored};
-use meta_types::limits::MAX_TXN_OPS;
-use meta_types::{KeyValue, Op, RangeRequest, Txn};
+use kv_client::{EtcdKv, EtcdOptions, Kv as _, Stored};
+use kv_types::limits::MAX_TXN_OPS;
+use kv_types::{KeyValue, Op, RangeRequest, Txn};
 use raft_tests::measurements::{Latencies, rss_mib};
 use records::record::Run;
 

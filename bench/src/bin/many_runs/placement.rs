@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use meta_client::Snapshot;
-use meta_types::{Event, EventKind, KeyRange, KeyValue, Op};
+use kv_client::Snapshot;
+use kv_types::{Event, EventKind, KeyRange, KeyValue, Op};
 use records::jobs::{Driven, Round, Scheduler};
 use records::keys::{JobKey, JobOwnerKey, NodeKey};
 use records::record::{Encrypted, Job, JobOwner, Node, NodeRef, Offer};

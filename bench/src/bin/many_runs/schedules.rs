@@ -6,8 +6,8 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use anyhow::{Result, ensure};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use meta_client::{EtcdKv, EtcdOptions, Kv as _};
-use meta_types::RangeRequest;
+use kv_client::{EtcdKv, EtcdOptions, Kv as _};
+use kv_types::RangeRequest;
 use raft_tests::measurements::cpu;
 use serde_json::{Value, json};
 use tokio::time::sleep;

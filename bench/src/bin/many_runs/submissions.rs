@@ -7,10 +7,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use etcd_api::pb::etcdserverpb::RangeRequest;
+use etcd_api::pb::etcdserverpb::kv_client::KvClient;
 use hyper::{HeaderMap, Method};
-use meta_api::pb::etcdserverpb::RangeRequest;
-use meta_api::pb::etcdserverpb::kv_client::KvClient;
-use meta_client::{EtcdOptions, etcd};
+use kv_client::{EtcdOptions, etcd};
 use raft_tests::measurements::cpu;
 use serde_json::json;
 use testkit::cluster::{Cluster, ClusterOptions};

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use meta_client::{EtcdKv, EtcdOptions, Kv};
-use meta_types::RangeRequest;
+use kv_client::{EtcdKv, EtcdOptions, Kv};
+use kv_types::RangeRequest;
 use raft_tests::measurements::{Latencies, cpu, ms, rss_mib};
 use raft_tests::{JobCluster, run_request};
 use records::keys::JobKey;

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use meta_client::{EtcdKv, EtcdOptions, Kv};
-use meta_types::{Compare, Op, PutRequest, Txn};
+use kv_client::{EtcdKv, EtcdOptions, Kv};
+use kv_types::{Compare, Op, PutRequest, Txn};
 use raft_tests::measurements::{Latencies, ratio};
 use raft_tests::{JobCluster, run_request};
 

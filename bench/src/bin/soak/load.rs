@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use futures_util::StreamExt as _;
-use meta_client::{EtcdKv, EtcdOptions, Kv, KvError, WatchRequest};
-use meta_types::{Compare, DeleteRangeRequest, KeyRange, LeaseId, Op, PutRequest, RangeRequest, Txn};
+use kv_client::{EtcdKv, EtcdOptions, Kv, KvError, WatchRequest};
+use kv_types::{Compare, DeleteRangeRequest, KeyRange, LeaseId, Op, PutRequest, RangeRequest, Txn};
 use parking_lot::Mutex;
 use rand::RngExt as _;
 use tokio::sync::Semaphore;

@@ -5,26 +5,26 @@
 //! is then killed: the coordinator, the target or the store's leader. The paused node resumes if it survived.
 //!
 //! The package must end up READY everywhere or rolled back everywhere, with no leftover record or file, and `metactl
-//! doctor` must pass. The crash points and checks are shared with the tests in `crates/jobmaster/tests/node/crashes`.
+//! doctor` must pass. The crash points and checks are shared with the tests in `crates/clients/jobmaster/tests/node/crashes`.
 //!
 //! Run `cargo run -p raft-tests --features tools --bin crash_points`. It exits with 1 if a point fails or is not run.
 //! `CRASH_POINT=TEXT` selects the points whose description contains TEXT. Each node is this binary, run with `node`.
 
-#[path = "../../../../crates/jobmaster/tests/node/crashes/checks.rs"]
+#[path = "../../../../crates/clients/jobmaster/tests/node/crashes/checks.rs"]
 mod checks;
-#[path = "../../../../crates/jobmaster/tests/node/crashes/client.rs"]
+#[path = "../../../../crates/clients/jobmaster/tests/node/crashes/client.rs"]
 mod client;
 mod crash;
 mod node;
 mod node_process;
-#[path = "../../../../crates/jobmaster/tests/node/crashes/points.rs"]
+#[path = "../../../../crates/clients/jobmaster/tests/node/crashes/points.rs"]
 mod points;
 mod summary;
 // `trap` pauses a node at a step. Its simulated crash is unused, because nodes die by SIGKILL here.
-#[path = "../../../../crates/jobmaster/tests/node/common/requests.rs"]
+#[path = "../../../../crates/clients/jobmaster/tests/node/common/requests.rs"]
 mod requests;
 #[allow(dead_code)]
-#[path = "../../../../crates/jobmaster/tests/node/crashes/trap.rs"]
+#[path = "../../../../crates/clients/jobmaster/tests/node/crashes/trap.rs"]
 mod trap;
 mod world;
 

@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use jobmaster::{HostConfig, Node, NodeOptions, SandboxConfig};
-use meta_client::{EtcdKv, EtcdOptions};
-use process_kit::security::SecurityOptions;
-use process_kit::{ByteSize, Shutdown};
+use kv_client::{EtcdKv, EtcdOptions};
+use server_runtime::security::SecurityOptions;
+use server_runtime::{ByteSize, Shutdown};
 use testkit::rest::connector_of;
 use tokio::io::{AsyncBufReadExt, BufReader};
 

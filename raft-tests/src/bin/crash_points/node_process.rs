@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::Stdio;
 
 use anyhow::{Context, Result, bail, ensure};
-use icp_store::transport::Transport;
+use package_files::transport::Transport;
 use testkit::Cluster;
 use testkit::rest::connector_of;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
-use meta_client::{EtcdOptions, Kv};
+use kv_client::{EtcdOptions, Kv};
 use raft_tests::process_faults::{send, until_gone};
 use raft_tests::store_client;
 use records::record::NodeRef;

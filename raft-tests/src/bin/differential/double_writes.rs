@@ -5,7 +5,7 @@
 //! the second, the put is in one nested transaction and the delete is in a later one.
 
 use bytes::Bytes;
-use meta_api::pb::etcdserverpb as pb;
+use etcd_api::pb::etcdserverpb as pb;
 use pb::request_op::Request;
 
 /// The puts and deletes of a list of operations, in both branches of nested transactions.

@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use meta_api::pb::etcdserverpb as pb;
+use etcd_api::pb::etcdserverpb as pb;
 use pb::compare::TargetUnion;
 use pb::request_op::Request;
 use rand::rngs::StdRng;

@@ -1,7 +1,7 @@
 //! Decides whether the responses of etcd 3.7.3 and Metastore to one call differ only as intended. Each entry of
 //! `INTENDED` describes Metastore's behaviour first. `docs/reference/etcd-compat.md` documents them for users.
 
-use meta_api::pb::etcdserverpb as pb;
+use etcd_api::pb::etcdserverpb as pb;
 use pb::response_op::Response;
 use tonic::Code;
 

@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use meta_api::pb::etcdserverpb as pb;
-use meta_api::pb::mvccpb::Event;
+use etcd_api::pb::etcdserverpb as pb;
+use etcd_api::pb::mvccpb::Event;
 use pb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;
 use tokio::sync::mpsc;

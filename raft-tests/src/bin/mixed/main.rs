@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use meta_types::limits::FEATURE_LEVEL;
+use kv_types::limits::FEATURE_LEVEL;
 
 use replica::Replica;
 use store::Store;

@@ -8,7 +8,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
-use meta_types::limits::FEATURE_LEVEL;
+use kv_types::limits::FEATURE_LEVEL;
 use rustix::process::{Pid, Signal, kill_process};
 
 const EXIT_TIMEOUT: Duration = Duration::from_secs(60);

@@ -5,10 +5,10 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
-use meta_api::pb::etcdserverpb as pb;
-use meta_api::pb::etcdserverpb::maintenance_client::MaintenanceClient;
-use meta_client::{EtcdKv, EtcdOptions, Kv};
-use meta_types::{PutRequest, RangeRequest, Revision};
+use etcd_api::pb::etcdserverpb as pb;
+use etcd_api::pb::etcdserverpb::maintenance_client::MaintenanceClient;
+use kv_client::{EtcdKv, EtcdOptions, Kv};
+use kv_types::{PutRequest, RangeRequest, Revision};
 
 use crate::replica::Replica;
 use crate::writer::{PREFIX, Writer};

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use meta_client::{EtcdKv, Kv, KvError};
-use meta_types::{Compare, Op, PutRequest, RangeRequest, Txn};
+use kv_client::{EtcdKv, Kv, KvError};
+use kv_types::{Compare, Op, PutRequest, RangeRequest, Txn};
 use tokio::task::JoinHandle;
 
 use crate::store::Store;

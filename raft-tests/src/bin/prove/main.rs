@@ -6,7 +6,7 @@ mod simulated_libc;
 use std::process::ExitCode;
 use std::sync::Mutex;
 
-use meta_types::controls::{BUILT_IN as HAS_INJECTED_BUGS, Control};
+use kv_types::controls::{BUILT_IN as HAS_INJECTED_BUGS, Control};
 use raft_tests::controls::{BUG_DETECTIONS, BugDetection, LIKELY_SEEDS};
 use raft_tests::sim::{self, Options};
 

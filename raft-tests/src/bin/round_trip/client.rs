@@ -1,11 +1,11 @@
 //! Connects to etcd or Metastore, and logs in as root if authentication is enabled.
 
 use anyhow::{Context as _, Result};
-use meta_api::pb::etcdserverpb::{
+use etcd_api::pb::etcdserverpb::{
     self as pb, auth_client::AuthClient, kv_client::KvClient, lease_client::LeaseClient,
     watch_client::WatchClient,
 };
-use meta_client::etcd::{Line, Login, Token};
+use kv_client::etcd::{Line, Login, Token};
 use tonic::transport::Endpoint;
 
 pub(crate) const PASSWORD: &str = "round trip"; // Shared by all users that have a password.

@@ -3,9 +3,9 @@
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
+use etcd_api::pb::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use etcd_api::pb::mvccpb::KeyValue;
 use futures_util::{StreamExt as _, stream};
-use meta_api::pb::etcdserverpb::{self as pb, watch_request::RequestUnion};
-use meta_api::pb::mvccpb::KeyValue;
 use tonic::Code;
 
 use crate::client::{ALL_KEYS, Client, PASSWORD};

@@ -5,8 +5,8 @@ use std::ops::Range;
 
 use anyhow::{Result, bail};
 use bytes::Bytes;
-use meta_api::pb::authpb::{Permission, UserAddOptions};
-use meta_api::pb::etcdserverpb::{self as pb, request_op::Request};
+use etcd_api::pb::authpb::{Permission, UserAddOptions};
+use etcd_api::pb::etcdserverpb::{self as pb, request_op::Request};
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 
 use crate::client::{Client, PASSWORD};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use meta_types::{
+use kv_types::{
     Command, Compare, DeleteRangeRequest, KeyRange, KeyValue, LeaseId, Op, OpReply, PutRequest, RangeReply,
     RangeRequest, Revision, SortOrder, Txn, TxnReply,
 };

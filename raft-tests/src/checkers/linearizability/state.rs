@@ -5,11 +5,11 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meta_model::holds;
-use meta_types::{
+use kv_types::{
     Compare, DeleteRangeReply, DeleteRangeRequest, KeyRange, KeyValue, Op, OpReply, PutReply, PutRequest,
     RangeReply, RangeRequest, Revision, Txn, TxnReply,
 };
+use reference_model::holds;
 
 use super::actions::{Action, Effect};
 

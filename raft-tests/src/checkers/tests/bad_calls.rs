@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use meta_types::{Command, PutRequest};
+use kv_types::{Command, PutRequest};
 use tonic::Code;
 
 use super::scenario::{

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use meta_types::Command;
+use kv_types::Command;
 
 use super::scenario::{LEASE_TICK_MS, Scenario, put_leased};
 use crate::checkers::{LeaseRules, Replay, leases};

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use meta_api::snapshot::{Checksum, Summary, head, push_record};
-use meta_core::{Core, EntryPosition};
-use meta_types::{Alarm, AlarmKind, Command};
+use etcd_api::snapshot::{Checksum, Summary, head, push_record};
+use kv_types::{Alarm, AlarmKind, Command};
+use state_machine::{Core, EntryPosition};
 
 use super::scenario::{Scenario, delete, put};
 use crate::checkers::{Replay, operators};

@@ -5,7 +5,7 @@
 //! from a search for a valid order. The *witness* checker verifies the order that the responses' revisions claim. It
 //! reports `stale`, `wrong-answer`, `real-time` (the log has another order) and `history` (a wrong read of a past revision).
 
-use meta_types::{Op, RangeRequest, Txn};
+use kv_types::{Op, RangeRequest, Txn};
 use tonic::Code;
 
 use super::scenario::{Scenario, compare_and_set, get, list, put};
@@ -107,7 +107,7 @@ fn finds_a_read_of_a_compacted_revision() {
 
 #[test]
 fn finds_a_rejected_read_of_an_available_revision() {
-    let message = meta_types::Rejection::FutureRevision.to_string();
+    let message = kv_types::Rejection::FutureRevision.to_string();
     // Each pair is a requested revision and a wrong error. The store is at revision 2, and was never compacted.
     let rejections = [
         (2, Failure::Compacted { compact_revision: 2 }),
@@ -142,7 +142,7 @@ fn the_search_checks_transactions_across_keys() {
     let Outcome::Ok { reply: Reply::Txn(reply), .. } = &mut scenario.operation(index).outcome else {
         panic!("the transaction has a response")
     };
-    let meta_types::OpReply::Range(range) = &mut reply.replies[1] else { panic!("a range") };
+    let kv_types::OpReply::Range(range) = &mut reply.replies[1] else { panic!("a range") };
     range.kvs.clear(); // The transaction now misses `b`, which was written before it.
     range.count = 0;
     assert_eq!(search_findings(&scenario, Limits::default()), ["linearizability"]);

@@ -1,7 +1,7 @@
 //! Corrupts a valid watch stream, to test that the checkers find a violation of each of etcd's watch guarantees.
 //! Findings are named after the guarantees. For example, "bookmarkable" means that progress never passes a missing event.
 
-use meta_types::{Event, KeyRange, Op, Txn};
+use kv_types::{Event, KeyRange, Op, Txn};
 
 use super::scenario::{Scenario, delete, modify_kv, put};
 use crate::history::{Input, WatchHistory, WatchMessage, WatchResponse};

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use meta_types::{
+use kv_types::{
     Command, Compare, DeleteRangeRequest, KeyRange, Op, RangeRequest, SortOrder, SortTarget, Txn,
 };
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use meta_types::{Compare, DeleteRangeRequest, KeyRange, Op, PutRequest, RangeRequest, Txn};
+use kv_types::{Compare, DeleteRangeRequest, KeyRange, Op, PutRequest, RangeRequest, Txn};
 use proptest::prelude::*;
 
 use super::scenario::{LEASE_TICK_MS, Scenario, compare_and_set, get, list, put};

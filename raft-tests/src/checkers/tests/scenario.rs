@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use meta_client::WatchRequest;
-use meta_model::Model;
-use meta_types::{
+use kv_client::WatchRequest;
+use kv_types::{
     Batch, Command, DeleteRangeRequest, Event, KeyRange, LeaseId, LeaseStamp, Op, Origin, PutRequest,
     RangeRequest, Rejection, Response, Revision, Sequenced, Txn,
 };
+use reference_model::Model;
 use tonic::Code;
 
 use crate::checkers::{
@@ -58,7 +58,7 @@ pub(crate) fn delete(key: &str) -> Input {
 /// A compare-and-set: puts `value` if the key was last written at `revision`, and otherwise reads the key.
 pub(crate) fn compare_and_set(key: &str, revision: Revision, value: &str) -> Input {
     Input::Txn(Txn {
-        compare: vec![meta_types::Compare::unchanged(key.to_owned(), revision)],
+        compare: vec![kv_types::Compare::unchanged(key.to_owned(), revision)],
         success: vec![Op::put(key.to_owned(), value.to_owned())],
         failure: vec![Op::get(key.to_owned())],
     })
@@ -89,7 +89,7 @@ impl Scenario {
         self.log.push(LogEntry { index, term: self.term, committed_at: Some(self.now), batch });
     }
 
-    pub(crate) fn commit(&mut self, command: Command) -> meta_types::Outcome {
+    pub(crate) fn commit(&mut self, command: Command) -> kv_types::Outcome {
         self.seq += 1;
         let stamp = LeaseStamp { term: self.term, lease_time_ms: self.now.as_millis() as u64 };
         let commands = vec![Sequenced { seq: self.seq, command }];
@@ -264,7 +264,7 @@ impl Scenario {
     }
 }
 
-pub(crate) fn range_reply(operation: &mut Operation) -> &mut meta_types::RangeReply {
+pub(crate) fn range_reply(operation: &mut Operation) -> &mut kv_types::RangeReply {
     match &mut operation.outcome {
         Outcome::Ok { reply: Reply::Range(reply), .. } => reply,
         other => panic!("not a range response: {other:?}"),
@@ -278,7 +278,7 @@ pub(crate) fn header_revision(operation: &mut Operation) -> &mut Revision {
     }
 }
 
-pub(crate) fn modify_kv(kv: &mut Arc<meta_types::KeyValue>, modify: impl FnOnce(&mut meta_types::KeyValue)) {
+pub(crate) fn modify_kv(kv: &mut Arc<kv_types::KeyValue>, modify: impl FnOnce(&mut kv_types::KeyValue)) {
     let mut changed = (**kv).clone();
     modify(&mut changed);
     *kv = Arc::new(changed);

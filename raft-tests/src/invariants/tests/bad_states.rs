@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use meta_client::Snapshot;
-use meta_types::KeyValue;
+use kv_client::Snapshot;
+use kv_types::KeyValue;
 use records::{Scope, View};
 
 use super::super::LeaseMark;

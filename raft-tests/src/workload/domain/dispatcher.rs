@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use meta_client::{Commit, KvError, commit};
-use meta_types::Revision;
+use kv_client::{Commit, KvError, commit};
+use kv_types::Revision;
 use records::index;
 use records::jobs::{self, Drive};
 use records::keys::{CopyKey, IndexStatusKey, RunOwnerKey, RunTokenKey, UnitKey};
@@ -153,7 +153,7 @@ impl Dispatcher {
 }
 
 fn copies_prefix(unit: &UnitId) -> String {
-    records::keys::below(<CopyKey as meta_client::TypedKey>::PREFIX, unit)
+    records::keys::below(<CopyKey as kv_client::TypedKey>::PREFIX, unit)
 }
 
 pub(crate) struct Post {

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use meta_types::Revision;
+use kv_types::Revision;
 use records::jobs::{self, Ending, MainFailed};
 use records::keys::JobOwnerKey;
 use records::nodes;

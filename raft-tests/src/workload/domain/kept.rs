@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use meta_types::Revision;
+use kv_types::Revision;
 use parking_lot::Mutex;
 use records::JobId;
 use records::record::PackageRef;

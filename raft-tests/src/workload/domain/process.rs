@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use meta_client::{Commit, Kv, commit};
-use meta_types::{LeaseId, Revision, Txn};
+use kv_client::{Commit, Kv, commit};
+use kv_types::{LeaseId, Revision, Txn};
 use records::nodes::{Register, register};
 use records::record::{Node, NodeRef, Role};
 use records::{Failure, Plan, Rejection, Scope, View, commit as plan_and_commit};

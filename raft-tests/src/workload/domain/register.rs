@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use meta_client::Stored;
+use kv_client::Stored;
 use records::keys::CopyKey;
 use records::ownership::Actor;
 use records::packages::{self, CopyReport, Inspections, Reserve, Reserved};

@@ -1,6 +1,6 @@
 //! Checks the job scheduler's liveness: once faults and new requests stop, all work in progress must finish.
 
-use meta_client::TypedKey;
+use kv_client::TypedKey;
 use records::View;
 use records::keys::{JobCancelKey, JobKey, JobOwnerKey, PinKey, RunKey, RunOwnerKey, UnitKey, UseKey};
 use records::record::{Phase, UnitState};

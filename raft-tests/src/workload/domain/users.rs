@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use meta_client::TypedKey;
+use kv_client::TypedKey;
 use records::jobs;
 use records::keys::{CopyKey, JobOwnerKey, NodeDrainKey, NodeKey, UnitKey};
 use records::nodes;

@@ -2,7 +2,7 @@
 
     python3 -m systest.campaigns.flink.contract FLINK_HOME METASTORED DIR
 
-With METASTORE_RECORD_FLINK set, it first rewrites this release's file in crates/flink-rest/testdata/responses.
+With METASTORE_RECORD_FLINK set, it first rewrites this release's file in crates/domain/flink-api/testdata/responses.
 """
 import os
 import subprocess

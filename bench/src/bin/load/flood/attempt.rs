@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use meta_api::pb::etcdserverpb::PutRequest;
-use meta_api::pb::etcdserverpb::kv_client::KvClient;
-use meta_api::status::{NO_LEADER, REQUEST_TIMED_OUT, TOO_MANY_REQUESTS};
+use etcd_api::pb::etcdserverpb::PutRequest;
+use etcd_api::pb::etcdserverpb::kv_client::KvClient;
+use etcd_api::status::{NO_LEADER, REQUEST_TIMED_OUT, TOO_MANY_REQUESTS};
 use tokio::time::{Instant, timeout};
 use tonic::transport::Channel;
 use tonic::{Code, Request};

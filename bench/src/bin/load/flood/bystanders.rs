@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
-use meta_api::pb::etcdserverpb::kv_client::KvClient;
+use etcd_api::pb::etcdserverpb::kv_client::KvClient;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval, sleep_until};
 use tonic::transport::Channel;

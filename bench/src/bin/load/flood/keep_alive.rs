@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use etcd_api::pb::etcdserverpb::lease_client::LeaseClient;
+use etcd_api::pb::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest};
 use futures_util::stream;
-use meta_api::pb::etcdserverpb::lease_client::LeaseClient;
-use meta_api::pb::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout_at};

@@ -1,0 +1,85 @@
+//! Describes what a request asks for, so that its rights can be checked at its start and again while it is in flight.
+
+use axum::extract::{FromRequestParts as _, MatchedPath, RawPathParams};
+use flink_api::query::Query;
+use flink_api::upload;
+use http::request::Parts;
+use records::keys::{
+    DeploymentKey, FlinkJobKey, JarKey, JobKey, RunKey, RunTokenKey, ScheduleKey, SecretKey, UnitKey,
+};
+use records::ownership::OwnedKey;
+use records::{Scope, TriggerId, UnitId};
+
+use super::policy::{self, Object, Rule};
+use crate::params::{job_id_in_path, path_parameter};
+use crate::state::Freshness;
+
+pub(super) struct Target {
+    /// The template that matched, or nothing for the fallback.
+    pub route: String,
+    pub rule: Rule,
+    /// Describes the request in an error.
+    pub action: String,
+    pub query: Option<String>,
+    /// True if the request is made for a team or for its user.
+    pub creates: bool,
+    /// The records that can stand for the object in the path. The first that exists has its owner.
+    pub records: Vec<NamedRecord>,
+}
+
+pub(super) struct NamedRecord {
+    pub key: String,
+    pub scope: Scope,
+    pub description: String,
+}
+
+impl Target {
+    pub(crate) async fn of(head: &mut Parts, rule: Rule, action: String) -> Self {
+        let route = route_of(head).unwrap_or_default().to_owned();
+        let object = policy::object_of(&route).zip(parameters(head).await);
+        let records =
+            object.and_then(|(object, parameters)| records_of(object, &parameters)).unwrap_or_default();
+        let (query, creates) = (head.uri.query().map(Into::into), policy::creates(&head.method, &route));
+        Self { route, rule, action, query, creates, records }
+    }
+
+    pub(crate) fn freshness(&self) -> Freshness {
+        Query::parse(self.query.as_deref()).map_or(Freshness::Linearizable, |query| Freshness::of(&query))
+    }
+}
+
+pub(super) fn route_of(head: &Parts) -> Option<&str> {
+    head.extensions.get::<MatchedPath>().map(MatchedPath::as_str)
+}
+
+/// A malformed path names no object, and gets its error from the handler.
+pub(super) async fn parameters(head: &mut Parts) -> Option<RawPathParams> {
+    RawPathParams::from_request_parts(head, &()).await.ok()
+}
+
+fn named(key: &impl OwnedKey) -> NamedRecord {
+    NamedRecord { key: key.encode(), scope: Scope::default().and_key(key), description: key.describe() }
+}
+
+fn records_of(object: Object, parameters: &RawPathParams) -> Option<Vec<NamedRecord>> {
+    let parameter = |name: &str| path_parameter(parameters, name);
+    let name = parameter("name").to_owned();
+    Some(match object {
+        Object::Job => {
+            let job = job_id_in_path(parameter("jobid")).ok()?;
+            vec![named(&JobKey::new(&job)), named(&FlinkJobKey { job })]
+        }
+        Object::Run => {
+            let trigger: TriggerId = [parameter("triggerid"), parameter("trigger")].concat().parse().ok()?;
+            vec![named(&RunKey::new(&trigger)), named(&RunTokenKey { trigger })]
+        }
+        Object::Package | Object::NewPackage => {
+            vec![named(&UnitKey { unit: UnitId::new(&name, parameter("version")).ok()? })]
+        }
+        Object::Jar => vec![named(&JarKey { jar: upload::jar_id(parameter("jarid")).to_owned() })],
+        Object::Secret => vec![named(&SecretKey { name })],
+        Object::Deployment => vec![named(&DeploymentKey { name })],
+        Object::Schedule => vec![named(&ScheduleKey { name })],
+        Object::Team => Vec::new(),
+    })
+}

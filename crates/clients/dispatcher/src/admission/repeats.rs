@@ -1,0 +1,38 @@
+//! Adds a repeated request to its job's history.
+
+use std::time::Duration;
+
+use client_runtime::now_ms;
+use records::history::{self, RepeatedRequest, record_repeat};
+use records::ownership::Actor;
+use records::record::Repeat;
+use records::{Failure, JobId, TriggerId, commit};
+use tokio::time::timeout;
+
+use crate::limits::STORE_DEADLINE;
+use crate::state::AppState;
+
+/// The longest time by which recording a repeated request delays its response.
+const RECORD_WAIT: Duration = Duration::from_secs(1);
+
+/// Records the request if the store accepts the write. The request succeeds either way, also at a full quota.
+pub(super) async fn record(app: &AppState, trigger: &TriggerId, job: &JobId, actor: &Actor) {
+    let repeat = Repeat::new(rand::random(), now_ms(), &app.options.node_name, actor.name());
+    // The write outlives the response. If it were cancelled, each repeat on a slow store would grant a lease and lose it.
+    let writing = tokio::spawn(write(app.clone(), trigger.clone(), job.clone(), repeat));
+    let _ = timeout(RECORD_WAIT, writing).await;
+}
+
+async fn write(app: AppState, trigger: TriggerId, job: JobId, repeat: Repeat) {
+    let write = async {
+        let retention = app.retentions.job.lease(&*app.kv).await?;
+        let request = RepeatedRequest { trigger: trigger.clone(), job: job.clone(), repeat, retention };
+        commit(&*app.kv, &history::scope(&job), |view| record_repeat(view, &request)).await?;
+        Ok::<_, Failure>(())
+    };
+    match timeout(STORE_DEADLINE, write).await {
+        Ok(Ok(())) => {}
+        Ok(Err(failure)) => tracing::debug!(%trigger, %failure, "failed to record a repeated request"),
+        Err(_) => tracing::debug!(%trigger, "timed out recording a repeated request"),
+    }
+}

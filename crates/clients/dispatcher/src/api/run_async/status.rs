@@ -1,0 +1,184 @@
+//! Handles `GET /run-async/:triggerid`, which returns Flink's asynchronous result and our details under `run`.
+
+use axum::extract::{Path, Request, State};
+use axum::response::Response;
+use client_runtime::now_ms;
+use flink_api::query::Query;
+use flink_api::{RestError, respond};
+use http::StatusCode;
+use kv_client::TypedKey as _;
+use kv_types::Revision;
+use records::keys::{JobOwnerKey, NodeKey, RunKey, RunOwnerKey, RunTokenKey};
+use records::ownership::Owned as _;
+use records::record::{Phase, Run, RunResult, RunToken, TokenEnd};
+use records::runs::RunState;
+use records::time::rfc3339;
+use records::{JobId, Rejection, Scope, TriggerId, View, live};
+use rest_types::{ErrorResponse, RunGone, RunStatus};
+use tokio::time::Instant;
+
+use crate::admission::submission::parse_trigger;
+use crate::api::run_async::response::not_found;
+use crate::error::{ApiError, bad_request};
+use crate::params::{Stale, actor_of, parameters_of, revision_of, stale_of, wait_of};
+use crate::public_url::PublicUrl;
+use crate::services::wait::{wait_until_watching, while_cached_in_progress};
+use crate::state::{AppState, Freshness};
+
+/// Returns the status and result of a run.
+///
+/// A run completes when its job has been created or has failed to start. `run.job-state` shows whether the job has
+/// ended.
+#[utoipa::path(get, path = "/run-async/{triggerid}", tag = "runs", operation_id = "run_status",
+    params(("triggerid" = String, Path, description = "The trigger id, percent-encoded"),
+        ("wait" = Option<String>, Query, description = "Wait up to this long for the run to complete, such as `30s` or `500ms`. The maximum is 5 minutes"),
+        ("revision" = Option<i64>, Query, description = "With `wait`: wait instead for any change of the run or its job after this revision. Pass `run.revision` from the previous response"),
+        Stale),
+    responses((status = 200, description = "The run's status", body = RunStatus),
+        (status = 404, description = "The run does not exist or was deleted", body = ErrorResponse),
+        (status = 410, description = "The run completed and its details have expired. The body still has its result", body = RunGone)))]
+pub(crate) async fn status(
+    State(app): State<AppState>,
+    Path(trigger): Path<String>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let trigger = parse_trigger(&trigger)?;
+    let query = parameters_of(&request, &["revision", "stale", "wait"])?;
+    let freshness = stale_of(&query)?;
+    let wait = Wait::of(&query)?;
+    let public = PublicUrl::of(&request);
+    let mut job = match &wait {
+        Some(Wait { until, seen_revision: None }) => while_cached_in_progress(&app, &trigger, *until).await,
+        Some(_) => None,
+        None => live::job_of_run(&app.mirror.views().borrow(), &trigger),
+    };
+    // The job id never changes once a run is admitted, so the job can be read in a second step.
+    let (mut view, run) = loop {
+        let scope = job.iter().fold(Scope::run(&trigger), Scope::and_job);
+        let view = match wait.as_ref().filter(|_| job.is_some()) {
+            Some(wait) => wait.until_due(&app, scope, &trigger).await?,
+            None => app.view(scope, freshness).await?,
+        };
+        if job.is_none()
+            && let Some(id) = live::job_of_run(&view, &trigger)
+        {
+            job = Some(id);
+            continue;
+        }
+        let Some(run) = view.get(&RunKey::new(&trigger))? else {
+            return of_token(&trigger, view.get(&RunTokenKey::new(&trigger))?.as_deref());
+        };
+        if job.replace(run.job.clone()).as_ref() == Some(&run.job) {
+            break (view, run.value);
+        }
+    };
+    // Only a job whose owner key has no lease can wait for an unreachable host, so no other needs a node's record.
+    let mut state = match view.readable(&JobOwnerKey::new(&run.job))?.filter(|owner| owner.lease == 0) {
+        Some(owner) => {
+            view = read_with_owner(&app, Scope::run(&trigger), &run.job, &owner.node, freshness).await?;
+            RunState::read(&view, &run.job, Some(&trigger), now_ms())?
+        }
+        None => RunState::of_run(&view, run, now_ms())?,
+    };
+    // The watch cache has the nodes, which saves every poll of a waiting run a read of all of them.
+    if !view.snapshot().covers_prefix(NodeKey::PREFIX.as_bytes()) {
+        let needed = state.awaited_reconcilers();
+        state.waiting = app.failing_reconcilers().explain(state.waiting, needed);
+    }
+    let owner = view.readable(&RunOwnerKey::new(&trigger))?.map(|owner| owner.value.node);
+    match RunStatus::of(&state, owner, view.revision(), public.prefix()) {
+        Some(mut status) => {
+            if !app.may_see_inputs(&actor_of(&request), state.run.as_ref().and_then(Run::owned_by)) {
+                status.run.code = None;
+            }
+            Ok(respond::ok(&status))
+        }
+        None => of_token(&trigger, state.token.as_ref()),
+    }
+}
+
+/// Reads a job with the registration of `node`, which owned it. It reads all nodes only if that one has gone or no longer
+/// owns the job.
+async fn read_with_owner(
+    app: &AppState,
+    scope: Scope,
+    job: &JobId,
+    node: &str,
+    freshness: Freshness,
+) -> Result<View, ApiError> {
+    let (scope, key) = (scope.and_job(job), NodeKey { node: node.to_owned() });
+    let view = app.view(scope.clone().and_key(&key), freshness).await?;
+    let found = view.readable(&JobOwnerKey::new(job))?.zip(view.readable(&key)?);
+    if found
+        .is_some_and(|(owner, registration)| owner.node == node && owner.work_dir == registration.work_dir)
+    {
+        return Ok(view);
+    }
+    Ok(app.view(scope.and_nodes(), freshness).await?)
+}
+
+/// The parameters of a long poll.
+struct Wait {
+    until: Instant,
+    /// The revision that the client has already seen.
+    seen_revision: Option<Revision>,
+}
+
+impl Wait {
+    fn of(query: &Query) -> Result<Option<Self>, RestError> {
+        let seen_revision = revision_of(query)?;
+        match (wait_of(query)?, seen_revision) {
+            (Some(wait), seen_revision) => Ok(Some(Self { until: Instant::now() + wait, seen_revision })),
+            (None, None) => Ok(None),
+            (None, Some(_)) => Err(bad_request("revision requires wait=DURATION, such as wait=30s")),
+        }
+    }
+
+    async fn until_due(&self, app: &AppState, scope: Scope, trigger: &TriggerId) -> Result<View, ApiError> {
+        let watched = match self.seen_revision {
+            Some(_) => scope.clone(),
+            None => Scope::default().and_key(&RunKey::new(trigger)),
+        };
+        let due = wait_until_watching(app, scope.clone(), &watched, self.until, |view| {
+            Ok(self.is_due(view, trigger)?.then(|| view.clone()))
+        });
+        match due.await? {
+            Some(view) => Ok(view),
+            None => Ok(app.fresh(scope).await?),
+        }
+    }
+
+    fn is_due(&self, view: &View, trigger: &TriggerId) -> Result<bool, Rejection> {
+        let Some(run) = view.get(&RunKey::new(trigger))? else { return Ok(true) };
+        Ok(match self.seen_revision {
+            None => run.phase == Phase::Completed,
+            Some(known) => view.snapshot().iter().any(|kv| kv.mod_revision > known),
+        })
+    }
+}
+
+/// Builds the response for a run without a record. Its token may still hold the result.
+fn of_token(trigger: &TriggerId, token: Option<&RunToken>) -> Result<Response, ApiError> {
+    match token.map(|token| (token, &token.end)) {
+        None => Err(not_found(trigger, "there is no such run").into()),
+        Some((token, TokenEnd::Deleted)) => {
+            Err(not_found(trigger, &format!("it was deleted at {}", rfc3339(token.ended_at_ms))).into())
+        }
+        Some((token, TokenEnd::Completed(result))) => Ok(gone(trigger, token, result)),
+    }
+}
+
+/// Builds the 410 for a run whose details have expired, with its result and completion time.
+fn gone(trigger: &TriggerId, token: &RunToken, result: &RunResult) -> Response {
+    let outcome = match result {
+        RunResult::Jobid(job) => format!("job {job} was created"),
+        RunResult::FailureCause(cause) => {
+            let reason = cause.stack_trace.lines().next().map(|line| format!(": {line}")).unwrap_or_default();
+            format!("main() failed or no job was created: {}{reason}", cause.class)
+        }
+    };
+    let at = rfc3339(token.ended_at_ms);
+    let text =
+        format!("run \"{trigger}\" completed at {at}: {outcome}; its details have expired (run.retention)");
+    respond::json(StatusCode::GONE, &RunGone::new(text, token, result.clone()))
+}

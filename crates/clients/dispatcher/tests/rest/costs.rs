@@ -1,0 +1,82 @@
+//! Tests how many records and reads repeated submissions and downloads cost the store.
+
+use kv_client::TypedKey as _;
+use kv_types::{KeyRange, Op};
+use records::View;
+use records::keys::{ManifestKey, PinKey, UnitKey};
+use serde_json::json;
+
+use crate::support::http::Part;
+use crate::support::{Cluster, D1, D2, hello_jar, multipart};
+
+#[tokio::test]
+async fn waiting_runs_with_the_same_attached_jar_share_a_package_until_the_last_ends() {
+    let mut cluster = Cluster::without_dispatchers();
+    let _directory = cluster.add_hosting_dispatcher("d1").await;
+    let (jar, triggers) = (hello_jar(), ["a", "b", "c"]);
+    for trigger in triggers {
+        // No node has a GPU, so the run keeps waiting.
+        let request = json!({ "triggerId": trigger, "require": { "gpu": "yes" } }).to_string();
+        let parts = [Part::text("request", &request), Part::file("jarfile", "hello.jar", &jar)];
+        assert_eq!(cluster.post_multipart(D1, "/run-async", &parts).await.status, 200);
+        // A read barrier: `GET /nodes` waits until the watch cache has this run's package, so the next run can share it.
+        assert_eq!(cluster.get(D1, "/nodes").await.status, 200);
+    }
+    assert_eq!(cluster.count(UnitKey::PREFIX), 1, "one package");
+    assert_eq!(cluster.count(PinKey::PREFIX), 3, "one pin for each run");
+    // A pin keeps a package for one job. Cancel the jobs one by one: the package stays READY until the last has ended.
+    for (PinKey { unit, job }, _) in View::from(cluster.kv.snapshot()).all::<PinKey>().unwrap() {
+        assert_eq!(cluster.get(D1, &format!("/icp/{}/1", unit.name)).await.json["status"], "READY");
+        assert_eq!(cluster.send(D1, "PATCH", &format!("/jobs/{job}"), &[], Vec::new()).await.status, 202);
+    }
+    cluster.until_true(|| async { cluster.count(UnitKey::PREFIX) == 0 }).await;
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn downloading_every_file_of_a_package_reads_its_manifest_once() {
+    let mut cluster = Cluster::without_dispatchers();
+    let _directory = cluster.add_hosting_dispatcher("d1").await;
+    let store = cluster.faulty_store();
+    cluster.add_dispatcher(store.clone()).await;
+    let files = ["a", "b", "c"];
+    let (content_type, body) = multipart(&files.map(|name| Part::file("file", name, name.as_bytes())));
+    let created = cluster.send(D1, "PUT", "/icp/lib/1", &[("content-type", &content_type)], body).await;
+    assert_eq!(created.status, 200, "{}", created.text);
+    // The first call starts the recording of requests.
+    store.take_requests();
+    let download = async |content: &str| {
+        let digest = package_files::Digest::of(content.as_bytes());
+        cluster.get(D2, &format!("/icp/lib/1/files/{digest}")).await
+    };
+    for name in files {
+        assert_eq!(download(name).await.text, name);
+    }
+    assert_eq!(download("not in the package").await.status, 404);
+    let reads_manifest = |op: &&Op| matches!(op, Op::Range(read) if read.range.key.starts_with(ManifestKey::PREFIX.as_bytes()));
+    assert_eq!(store.take_requests().iter().flat_map(|txn| &txn.success).filter(reads_manifest).count(), 1);
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_create_and_a_run_read_no_other_version_of_their_package() {
+    let mut cluster = Cluster::without_dispatchers();
+    let _directory = cluster.add_hosting_dispatcher("d1").await;
+    let store = cluster.faulty_store();
+    cluster.add_dispatcher(store.clone()).await;
+    // The first call starts the recording of requests.
+    store.take_requests();
+    let (content_type, body) = multipart(&[Part::file("file", "a", b"a")]);
+    let created = cluster.send(D2, "PUT", "/icp/lib/1", &[("content-type", &content_type)], body).await;
+    assert_eq!(created.status, 200, "{}", created.text);
+    assert_eq!(cluster.get(D2, "/icp/lib/1").await.json["status"], "READY");
+    let request = json!({ "triggerId": "a", "packages": ["lib:1"], "require": { "gpu": "yes" } }).to_string();
+    let jar = hello_jar();
+    let parts = [Part::text("request", &request), Part::file("jarfile", "hello.jar", &jar)];
+    let submitted = cluster.post_multipart(D2, "/run-async", &parts).await;
+    assert_eq!(submitted.status, 200, "{}", submitted.text);
+    let all_versions = KeyRange::prefix(records::keys::versions("lib"));
+    let reads_all = |op: &&Op| matches!(op, Op::Range(read) if read.range == all_versions);
+    assert_eq!(store.take_requests().iter().flat_map(|txn| &txn.success).filter(reads_all).count(), 0);
+    cluster.stop().await;
+}

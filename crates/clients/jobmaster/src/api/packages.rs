@@ -1,0 +1,76 @@
+//! Handles creating a package from a multipart body, listing the packages on disk, reading a manifest and finding a class.
+
+use std::sync::Arc;
+
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Path, Query, Request, State};
+use axum::response::{IntoResponse, Response};
+use client_runtime::body::declared_length;
+use client_runtime::node_api::ClassQuery;
+use package_files::DiskState;
+use records::UnitId;
+use serde_json::json;
+use server_runtime::Form;
+
+use crate::api::create_query::PutQuery;
+use crate::api::error::{ApiError, bad_request, disk_failed, not_found};
+use crate::engine::package_class::holders;
+use crate::packages::deploy::create_from_form;
+use crate::packages::repair::quick_damage;
+use crate::state::Host;
+
+pub(super) async fn put_package(
+    State(host): State<Arc<Host>>,
+    Path((name, version)): Path<(String, String)>,
+    query: Result<Query<PutQuery>, QueryRejection>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let unit = UnitId::new(&name, &version)?;
+    let Query(query) = query.map_err(|e| bad_request(e.body_text()))?;
+    let actor = query.actor();
+    let params = query.create(unit, declared_length(request.headers()).unwrap_or(0))?;
+    let body = Form::of(request).await.map_err(|e| bad_request(e.to_string()))?;
+    let status = create_from_form(host, params, body, actor).await?;
+    Ok(axum::Json(status).into_response())
+}
+
+pub(super) async fn list(State(host): State<Arc<Host>>) -> Result<Response, ApiError> {
+    let found = host.on_disk(package_files::PackageStore::list).await.map_err(disk_failed)?;
+    let mut listed = Vec::new();
+    for package in found {
+        let mut entry = json!(package);
+        if matches!(package.state, DiskState::Published { .. })
+            && let Ok(unit) = UnitId::new(&package.name, &package.version)
+            && let Some(damage) = quick_damage(&host, &unit).await
+        {
+            entry["damage"] = json!(damage);
+        }
+        listed.push(entry);
+    }
+    Ok(axum::Json(listed).into_response())
+}
+
+pub(super) async fn manifest(
+    State(host): State<Arc<Host>>,
+    Path((name, version)): Path<(String, String)>,
+) -> Result<Response, ApiError> {
+    let unit = UnitId::new(&name, &version)?;
+    let found = host.on_disk(move |store| store.installed(&unit.name, &unit.version)).await;
+    match found.map_err(disk_failed)? {
+        Some(found) => Ok(axum::Json(found.manifest).into_response()),
+        None => Err(not_found(format!("{name}:{version} is not on this node"))),
+    }
+}
+
+pub(super) async fn find_class(
+    State(host): State<Arc<Host>>,
+    axum::Json(ClassQuery { package, class }): axum::Json<ClassQuery>,
+) -> Result<Response, ApiError> {
+    let found = host.on_disk(move |store| {
+        let (name, version) = (&package.unit.name, &package.unit.version);
+        let files = store.class_path(name, version, &package.op).map_err(disk_failed)?;
+        let root = store.layout().package(name, version).map_err(disk_failed)?;
+        holders(&class, &root, &files).map_err(disk_failed)
+    });
+    Ok(axum::Json(found.await?).into_response())
+}

@@ -1,0 +1,471 @@
+//! Starts and stops a node. It reattaches to or kills the processes of an earlier run, registers under a
+//! lease, and runs the package agent and the JobMasters for as long as the session lasts.
+
+mod capacity;
+mod disk;
+mod equipment;
+mod kernel;
+mod port;
+mod promises;
+mod reattach;
+mod record;
+pub(crate) mod registrar;
+pub(crate) mod release;
+mod sandbox;
+mod self_tests;
+mod watch_cache;
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use client_runtime::clock::MemberClock;
+use client_runtime::flink_leader;
+use client_runtime::now_ms;
+use client_runtime::session::{ActiveSession, Session, report_failures, report_security, until_drained};
+use client_runtime::settings::CautiousSettings;
+use client_runtime::watch_cache::with_known_nodes;
+use cluster_clock::Role as ClockRole;
+use futures_util::future::join_all;
+use job_guard::control::Boottime;
+use kv_client::Kv;
+use kv_types::LeaseId;
+use package_files::Fetcher;
+use package_files::peer::Peers;
+use records::frozen::refuse_if_frozen;
+use records::keys::{FrozenKey, NodeKey, NodeSeenKey};
+use records::nodes::mark_stopped;
+use records::record::{Node as NodeRecord, Offer, Role, UnitState};
+use records::{Class, Failure, Scope, View, commit};
+use retry_policy::Policy;
+use server_runtime::security::Security;
+use server_runtime::{ConfigError, Metrics, Readiness, Rounds, Shutdown, ops_routes};
+use tokio::sync::{Notify, watch};
+use tokio::time::{sleep, timeout};
+
+use crate::api;
+use crate::blocking::blocking;
+use crate::config::NodeOptions;
+use crate::config::limits::LAST_WRITES;
+use crate::engine::flink::Flink;
+use crate::engine::flink::application::direct;
+use crate::engine::flink::cancelled::CancelledJobs;
+use crate::engine::flink::installations::Installations;
+use crate::job::claims::Claims;
+use crate::job::files;
+use crate::job::recovery::{self, Reporter};
+use crate::node::equipment::{Equipment, equip, shared_mounts};
+use crate::node::port::NodePort;
+use crate::node::registrar::{LeaseTiming, Registrar};
+use crate::node_error::NodeError;
+use crate::packages::agent::PackageAgent;
+use crate::packages::{gc, orphans};
+use crate::state::Host;
+use crate::state::inspections::Inspections;
+use crate::state::kept::KeptAttempts;
+use crate::state::locks::OperationLocks;
+use crate::state::metrics::{NodeMetrics, OutageGauges};
+use crate::state::self_tests::SelfTests;
+use crate::state::usage::UsageCounts;
+use crate::state::witnesses::Witnesses;
+use crate::supervisor::pipes::GuardPipes;
+use crate::supervisor::work_dir::WorkDir;
+use crate::transfer::fan_out::FanOut;
+use crate::transfer::upload::Uploads;
+
+/// A slow start extends the deadlines of its attempts after this time. One that fails at once does not, so that a node
+/// in a restart loop does not hold its jobs.
+const PROTECT_AFTER: Duration = Duration::from_secs(1);
+
+/// A running node. It lives until the shutdown it was started with.
+#[derive(Clone)]
+#[doc(alias("JobMasterContainerRunner", "JobMaster"))]
+pub struct Node {
+    host: Arc<Host>,
+    address: SocketAddr,
+    readiness: Readiness,
+    metrics: Metrics,
+}
+
+impl Node {
+    /// Validates the options and loads the TLS files, without starting a node.
+    pub fn check(options: &NodeOptions) -> Result<(), NodeError> {
+        prepare(options).map(drop)
+    }
+
+    /// Starts a node: binds its port, takes over the processes of an earlier run, and continues in background tasks until
+    /// the shutdown. The store need not be reachable yet; `/readyz` reports what the node is waiting for.
+    pub async fn start(kv: Arc<dyn Kv>, options: NodeOptions, shutdown: Shutdown) -> Result<Self, NodeError> {
+        let port = prepare(&options)?;
+        let flink = Flink::of(&options.host)?;
+        let listener = port.bind().await?;
+        let address = listener
+            .local_addr()
+            .map_err(|source| NodeError::Io { path: options.host.work_dir.clone(), source })?;
+        let advertised = options.advertised(address);
+        let tls = port.protection.security.tls().cloned();
+        let witnesses = Witnesses::new(&port.protection.transport(), tls, &options.name, &advertised)
+            .map_err(|error| ConfigError::invalid("tls", error.to_string()))?;
+        let (path, name) = (options.host.work_dir.clone(), options.name.clone());
+        let (work_dir, survivors) = blocking(move || reattach::take_over(&path, &name)).await?;
+        let leftovers = reattach::kill_leftovers(work_dir.clone(), &survivors);
+        let pipes = GuardPipes::default();
+        pipes.inherit(promises::of_predecessor(work_dir.path()));
+        let attempts = reattach::attach(&pipes, survivors);
+        let inherited: BTreeSet<_> = pipes.fences().iter().map(|fence| fence.lease).collect();
+        let keep_alive = options.host.keep_alive;
+        let protects = async {
+            sleep(PROTECT_AFTER).await;
+            protect(&*kv, &pipes, &witnesses, &inherited, keep_alive, work_dir.path()).await
+        };
+        let equips = async {
+            leftovers.await?;
+            equip(options, &*kv, &port, address, &work_dir, &shutdown).await
+        };
+        let equipped = tokio::select! {
+            never = Box::pin(protects) => match never {},
+            equipped = Box::pin(equips) => equipped,
+        };
+        // A start that fails must leave the attempts to the next one.
+        let Equipment { options, applications, mounts, offer, recipient, store } =
+            equipped.inspect_err(|_| pipes.detach())?;
+        let (metrics, readiness) = (Metrics::new("jobmaster"), Readiness::new());
+        let (views, rereads) = watch_cache::start(kv.clone(), &options.name, readiness.clone(), &shutdown);
+        readiness.waiting("registration", "not registered yet");
+        let (session_in, session) = watch::channel(None);
+        let role =
+            if options.roles.contains(&Role::Dispatcher) { ClockRole::Dispatcher } else { ClockRole::Node };
+        let installations = applications.as_ref().map(|it| &it.installations);
+        let host = Arc::new(Host {
+            argument_files: Default::default(),
+            self_tests: SelfTests::new(&options.host, flink.as_deref(), installations),
+            clock: MemberClock::start(kv.clone(), role, &options.name, &shutdown),
+            kv: with_known_nodes(kv, views.clone()),
+            fetcher: Fetcher::with_peers(store.clone(), Peers::new(port.protection.transport()), &advertised),
+            store,
+            gates: UsageCounts::default(),
+            creates: UsageCounts::default(),
+            uploads: Uploads::default(),
+            given: FanOut::default(),
+            inspections: Inspections::default(),
+            turns: OperationLocks::default(),
+            verifications: OperationLocks::default(),
+            manifest_writes: OperationLocks::default(),
+            flink,
+            applications,
+            recipient,
+            mounts,
+            state_listing: Arc::default(),
+            pipes,
+            witnesses,
+            settings: CautiousSettings::new(options.cluster_wide(), Some(views.clone())),
+            views,
+            rereads,
+            session,
+            jobs_dir: work_dir.jobs(),
+            job_dirs: Arc::default(),
+            work_dir_id: work_dir.id.clone(),
+            kept: KeptAttempts::default(),
+            standbys: Default::default(),
+            samples: Default::default(),
+            metrics: NodeMetrics::register(&metrics),
+            rounds: Rounds::default(),
+            disk_changed: Notify::new(),
+            touched: Default::default(),
+            leftovers: Notify::new(),
+            upload_reserve_bytes: Default::default(),
+            shutdown: shutdown.clone(),
+            options,
+        });
+        reattach::adopt(&host, attempts);
+        metrics.with(|registry| registry.register_collector(Box::new(OutageGauges(host.pipes.clone()))));
+        let app = api::routes(host.clone()).merge(ops_routes(metrics.clone(), readiness.clone()));
+        let security = port.protection.security.clone();
+        tokio::spawn(report_security(host.kv.clone(), security.clone(), host.session.clone()));
+        tokio::spawn(report_failures(host.kv.clone(), host.rounds.clone(), host.session.clone()));
+        port.serve(listener, app, host.kv.clone(), &shutdown);
+        tokio::spawn(shutdown.token().run_until_cancelled_owned(self_tests::run(host.clone())));
+        tokio::spawn(shutdown.token().run_until_cancelled_owned(files::run(host.clone())));
+        if let Some(flink) = host.flink.clone() {
+            let polls = flink.clone().poll(CancelledJobs::new(host.kv.clone()));
+            let kv = host.kv.clone();
+            let tasks = async move { tokio::join!(flink_leader::follow(&*kv, &flink.cluster), polls) };
+            tokio::spawn(shutdown.token().run_until_cancelled_owned(tasks));
+        }
+        if let Some(node) = host.applications.clone() {
+            tokio::spawn(
+                shutdown.token().run_until_cancelled_owned(direct::keep_archives(host.options.clone(), node)),
+            );
+        }
+        let runner = Runner {
+            host: host.clone(),
+            work_dir,
+            inherited,
+            readiness: readiness.clone(),
+            address,
+            security,
+            offer,
+        };
+        shutdown.spawn("container runner", runner.run(session_in));
+        Ok(Self { host, address, readiness, metrics })
+    }
+
+    /// Returns the address that the node API listens on.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Watches the node's current session, which is `None` while it is not registered.
+    pub fn session(&self) -> watch::Receiver<Option<Session>> {
+        self.host.session.clone()
+    }
+
+    /// Returns the witness id of the dispatcher that hosts this node.
+    pub fn witness_id(&self) -> String {
+        NodeRecord::witness_id_of(&self.host.options.name, &self.host.work_dir_id)
+    }
+
+    /// Returns the clock, which the dispatcher that hosts this node shares.
+    pub fn clock(&self) -> MemberClock {
+        self.host.clock.clone()
+    }
+
+    /// Returns the conditions that `/readyz` reports.
+    pub fn readiness(&self) -> &Readiness {
+        &self.readiness
+    }
+
+    /// Returns the registry that `/metrics` serves.
+    pub fn metrics(&self) -> &Metrics {
+        &self.metrics
+    }
+}
+
+/// Validates the options and loads the TLS files.
+fn prepare(options: &NodeOptions) -> Result<NodePort, NodeError> {
+    options.check()?;
+    kernel::check()?;
+    shared_mounts(options)?;
+    sandbox::check(options)?;
+    Installations::of(&options.host)?;
+    NodePort::load(options)
+}
+
+/// Extends the deadlines that the session's own renewals do not: by the leases of earlier processes, and by promises.
+async fn protect(
+    kv: &dyn Kv,
+    pipes: &GuardPipes,
+    witnesses: &Witnesses,
+    inherited: &BTreeSet<LeaseId>,
+    timeout: Duration,
+    work_dir: &Path,
+) -> ! {
+    let renewals = join_all(inherited.iter().map(|lease| reattach::renew(kv, pipes, *lease, timeout)));
+    tokio::join!(promises::run(pipes, witnesses, work_dir), renewals).0
+}
+
+struct Runner {
+    offer: Offer,
+    security: Security,
+    host: Arc<Host>,
+    work_dir: Arc<WorkDir>,
+    /// The leases of earlier processes on which running attempts depend.
+    inherited: BTreeSet<LeaseId>,
+    readiness: Readiness,
+    address: SocketAddr,
+}
+
+impl Runner {
+    async fn run(self, sessions: watch::Sender<Option<Session>>) {
+        // These go on during a shutdown, which a job that is slow to stop can prolong.
+        let Host { kv, pipes, witnesses, options, .. } = &*self.host;
+        let protects =
+            protect(&**kv, pipes, witnesses, &self.inherited, options.host.keep_alive, self.work_dir.path());
+        let protects = async { tokio::join!(protects, self.detach_on_restart()).0 };
+        tokio::select! {
+            biased;
+            never = protects => match never {},
+            () = Box::pin(self.run_sessions(sessions)) => {}
+        }
+        let (kept, grace) = (&self.host.kept, self.host.options.host.stop_timeout);
+        if self.host.shutdown.is_restart() {
+            self.host.pipes.detach();
+            kept.end_unreattachable(grace).await;
+        } else {
+            kept.end(grace).await;
+        }
+    }
+
+    /// From then on, the attempts survive even an exit that does not wait for every task.
+    async fn detach_on_restart(&self) {
+        self.host.shutdown.begun().await;
+        if self.host.shutdown.is_restart() {
+            self.host.pipes.detach();
+        }
+    }
+
+    async fn run_sessions(&self, sessions: watch::Sender<Option<Session>>) {
+        let end = self.host.shutdown.token();
+        let mind = || {
+            self.host.kept.enforce(
+                self.host.views.clone(),
+                || self.host.clock.known(),
+                self.host.options.host.cancel_grace,
+            )
+        };
+        let waiting = |reason: &str| self.readiness.waiting("registration", reason);
+        let prepared = async {
+            self.host.clock.until_current(waiting).await;
+            self.deregister_predecessor().await;
+            recovery::report_owned(Reporter::of(&self.host), Some(&self.work_dir.id)).await;
+            self.sweep().await;
+        };
+        tokio::select! {
+            () = end.cancelled() => return,
+            never = mind() => match never {},
+            () = prepared => {}
+        }
+        let registrar = self.registrar();
+        while !end.is_cancelled() {
+            let session = tokio::select! {
+                () = end.cancelled() => return,
+                never = mind() => match never {},
+                session = registrar.register(waiting) => session,
+            };
+            // The renewal has a thread of its own, which must not outlive this task if it panics or is dropped.
+            let _renewal = session.lost.clone().drop_guard();
+            self.work_dir.forget_predecessors();
+            self.readiness.ready("registration");
+            let me = &session.me;
+            tracing::info!(node = me.node, incarnation = me.incarnation, address = %self.address, "registered");
+            sessions.send_replace(Some(session.session.clone()));
+            self.serve_session(&session).await;
+            if end.is_cancelled() {
+                let lost = session.lost.cancelled();
+                tokio::select! { () = lost => {}, () = until_drained(&self.host.options.drained, me) => {} }
+                sessions.send_replace(None);
+                if self.host.shutdown.is_restart() && self.host.kept.has_reattachable() {
+                    self.leave_to_successor(&session).await;
+                } else {
+                    if self.host.shutdown.is_restart() {
+                        reattach::reserve_briefly(&*self.host.kv, me, self.host.options.lease).await;
+                    }
+                    session.revoke(&*self.host.kv, LAST_WRITES).await;
+                }
+                session.lost.cancel();
+                return;
+            }
+            sessions.send_replace(None);
+            self.readiness.waiting("registration", "lost the node lease; registering again");
+            tracing::warn!(node = session.me.node, "lost the node lease; registering again");
+        }
+    }
+
+    /// Ends the previous process's registration, whose lease registering would otherwise revoke.
+    async fn deregister_predecessor(&self) {
+        let mut backoff = Policy::UNAVAILABLE.start();
+        let (kv, name) = (&*self.host.kv, &self.host.options.name);
+        while !self.inherited.is_empty()
+            && let Err(error) =
+                reattach::deregister(kv, name, |held| self.inherited.contains(&held.lease)).await
+        {
+            tracing::warn!(%error, "failed to end the registration of the previous process; retrying");
+            sleep(backoff.next_delay()).await;
+        }
+    }
+
+    /// Ends the registration and renews the lease, so that the next process has all of its time. That process repeats what
+    /// fails here.
+    async fn leave_to_successor(&self, session: &ActiveSession) {
+        let (kv, me) = (&*self.host.kv, &session.me);
+        let writes = async {
+            let scope =
+                Scope::default().and_key(&NodeKey::new(&me.node)).and_key(&NodeSeenKey::new(&me.node));
+            commit(kv, &scope, |view| mark_stopped(view, me, now_ms())).await?;
+            reattach::deregister(kv, &me.node, |held| held.lease == session.lease).await?;
+            let sent_at = Boottime::now();
+            if kv.lease_keep_alive(session.lease).await?.is_some() {
+                self.host.pipes.renewed(session.lease, sent_at);
+            }
+            Ok::<_, records::Failure>(())
+        };
+        let is_written = matches!(timeout(LAST_WRITES, writes).await, Ok(Ok(())));
+        tracing::info!(is_deregistered = is_written, "left the running jobs to the next process");
+    }
+
+    fn registrar(&self) -> Registrar {
+        let options = &self.host.options;
+        let node = record::describe(&self.host, &self.work_dir, self.address, &self.security, &self.offer);
+        Registrar {
+            kv: self.host.kv.clone(),
+            name: options.name.clone(),
+            node,
+            pace: LeaseTiming {
+                ttl: options.lease,
+                keep_alive: options.host.keep_alive,
+                margin: options.host.lease_margin,
+            },
+            pipes: self.host.pipes.clone(),
+            predecessors: self.work_dir.predecessors.clone(),
+        }
+    }
+
+    /// Returns when the session is lost or the process stops, and all JobMasters have finished.
+    async fn serve_session(&self, session: &ActiveSession) {
+        let agent = tokio::spawn(PackageAgent::new(self.host.clone(), session.clone()).run());
+        let collector = tokio::spawn(gc::run(self.host.clone(), session.clone()));
+        let disk = tokio::spawn(disk::report(self.host.clone(), session.clone()));
+        let faults = tokio::spawn(self_tests::report(self.host.clone(), session.clone()));
+        let orphans = tokio::spawn(orphans::recover(self.host.clone(), session.clone()));
+        let watchdog = tokio::spawn(registrar::end_if_deregistered(self.host.views.clone(), session.clone()));
+        Claims::new(&self.host, session).run().await;
+        for task in [agent, collector, disk, faults, orphans, watchdog] {
+            task.abort();
+            // The task was aborted, or its panic has already been logged.
+            let _ = task.await;
+        }
+    }
+
+    /// Deletes what interrupted operations left on disk, except for packages that are being created or are READY. Waits
+    /// while the cluster is frozen, because its records are too old to decide that.
+    async fn sweep(&self) {
+        let kv = &*self.host.kv;
+        let mut backoff = Policy::UNAVAILABLE.start();
+        let live_ops = loop {
+            let read = async {
+                refuse_if_frozen(&View::load(kv, Scope::default().and_all::<FrozenKey>()).await?)?;
+                Ok(gc::operations(kv, |unit| unit.state < UnitState::Removing).await?)
+            };
+            match read.await {
+                Ok(ops) => break ops,
+                Err(Failure::Refused(rejection)) if rejection.class == Class::Frozen => {
+                    self.readiness.waiting("registration", rejection.text);
+                }
+                Err(Failure::Refused(rejection)) => {
+                    tracing::error!(
+                        %rejection,
+                        "the package records are unreadable; skipping the cleanup of the package directory"
+                    );
+                    return;
+                }
+                Err(error) => tracing::warn!(%error, "failed to read the package records; retrying"),
+            }
+            sleep(backoff.next_delay()).await;
+        };
+        // A reattached attempt may be running on a package that is being removed.
+        let gates = self.host.gates.clone();
+        let is_live = move |op: &str| gates.count(op) > 0 || live_ops.contains(op);
+        let report = self.host.on_disk(move |store| store.sweep(is_live)).await;
+        match report {
+            Ok(report) => tracing::info!(
+                interrupted_operations = ?report.deleted,
+                missing_packages = ?report.dropped,
+                unrecognized_files = ?report.unknown,
+                "cleaned up the package directory"
+            ),
+            Err(error) => tracing::error!(%error, "failed to clean up the package directory"),
+        }
+    }
+}

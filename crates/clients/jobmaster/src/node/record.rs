@@ -1,0 +1,93 @@
+//! Builds the record with which a node registers.
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use client_runtime::now_ms;
+use client_runtime::session::security_status;
+use records::record::{Capabilities, Capability, Fault, Node as NodeRecord, Offer};
+use server_runtime::security::Security;
+
+use crate::engine::flink::installations::{Installations, line_of};
+use crate::state::Host;
+use crate::supervisor::work_dir::WorkDir;
+
+/// `address` is the one that the node API listens on.
+pub(super) fn describe(
+    host: &Host,
+    work_dir: &WorkDir,
+    address: SocketAddr,
+    security: &Security,
+    offer: &Offer,
+) -> NodeRecord {
+    let options = &host.options;
+    let address = options.advertised(address);
+    let mut node = NodeRecord {
+        roles: options.roles.clone(),
+        rest_address: None,
+        node_address: Some(address),
+        slots: options.slots(),
+        version: server_runtime::version::get().into(),
+        java: None,
+        flink: host.flink.as_ref().map(|flink| flink.cluster.address()),
+        flink_home: host.flink.as_ref().and_then(|flink| flink.home()),
+        single_enable: options.single_enable,
+        boot: work_dir.boot.clone(),
+        started_at_ms: now_ms(),
+        work_dir: Some(work_dir.id.clone()),
+        stopping: false,
+        extra: Default::default(),
+    };
+    if let Some(url) = &options.rest_address {
+        node.set_rest_url(url);
+    }
+    host.self_tests.findings.borrow().apply_to(&mut node);
+    node.set_security(&security_status(security));
+    let applications = host.applications.as_ref().map(|it| &it.installations);
+    node.advertise(capabilities(&node, applications));
+    if host.applications.as_ref().is_some_and(|applications| applications.ports.is_some()) {
+        node.advertise(Capability::PORT_RANGE);
+    }
+    if !options.host.reattach_timeout.is_zero() {
+        node.advertise(Capability::REATTACH);
+    }
+    if node.is_dispatcher() {
+        node.set_witness_id(Some(&NodeRecord::witness_id_of(&options.name, &work_dir.id)));
+    }
+    node.set_flink_line(applications.map(|it| it.default.as_str()));
+    if !security.is_enabled() {
+        let job_user =
+            options.sandbox.level.as_ref().filter(|level| level.changes_user).map(|level| level.account.uid);
+        node.set_accounts([connections::own_uid()].into_iter().chain(job_user).collect());
+    }
+    node.set_offer(offer);
+    node.set_settings(&options.cluster_wide());
+    node.set_labels(&options.host.resources.labels().unwrap_or_default());
+    node.set_sealing_key(Some(&host.recipient.public_key()));
+    node.set_fault(&Fault::SANDBOX, options.sandbox.fault.as_deref());
+    node.set_isolation_warning(options.sandbox.warning.as_deref());
+    node
+}
+
+/// Returns the capabilities that this node advertises.
+fn capabilities(node: &NodeRecord, applications: Option<&Installations>) -> Capabilities {
+    let always = [Capability::EARLIER_STATE, Capability::PACKAGE_CLASSES, Capability::SYSTEM_PROPERTIES];
+    let flink_client = node.flink_home.is_some().then_some(Capability::FLINK_CLIENT);
+    let dispatching = node.is_dispatcher().then_some(Capability::LEDGERS);
+    let scripts = node
+        .flink_home
+        .as_ref()
+        .and_then(|home| line_of(Path::new(home)).ok())
+        .map(|_| Capability::FLINK_SCRIPTS);
+    let mut all: Capabilities =
+        always.into_iter().chain(flink_client).chain(dispatching).chain(scripts).collect();
+    applications.iter().flat_map(|it| it.homes.keys()).for_each(|line| all.insert_flink(line));
+    if applications.is_some_and(Installations::can_check_jobs) {
+        all.insert(Capability::CHECKS);
+    }
+    if applications.is_some_and(Installations::can_hold_jobs) {
+        all.insert(Capability::HELD_JOBS);
+        all.insert(Capability::STANDBY_JOB_MANAGERS);
+    }
+    all
+}

@@ -1,0 +1,171 @@
+//! Verifies and repairs a copy that is on disk but not trusted: it was found corrupt, or no record says that it was
+//! verified. An intact copy becomes PRESENT at once; a corrupt one is replaced by a verified copy.
+//!
+//! ```text
+//! 1 record CORRUPT    set by a full or a quick check; no new use starts, and running ones continue
+//! 2 wait              until the copy is not in use, because a program may open its files late
+//! 3 record FETCHING
+//! 4 receive           next to the damaged copy: intact blobs are reused, the rest comes from other nodes
+//! 5 replace           move the damaged copy to the trash, and publish the new one
+//! 6 record PRESENT
+//! ```
+//! After a crash, or without a source in step 4, the record is not PRESENT, so no job starts from the copy, and the
+//! agent retries. The damaged copy stays until step 5, so its intact files are not lost.
+
+use client_runtime::session::ActiveSession;
+use package_files::{FetchRequest, Manifest as DiskManifest, StoreError, VerifyReport};
+use records::keys::CopyKey;
+use records::packages::{CopyReport, corrupt, fetching, present, was_ready};
+use records::record::{CopyState, PackageRef, Unit};
+use records::{Plan, Rejection, Scope, UnitId, View};
+
+use crate::packages::copy::{CopyError, EnsureError, load, manifest_of};
+use crate::packages::sources::{find_sources, sources_scope};
+use crate::state::Host;
+use crate::state::locks::OperationLock;
+use crate::state::metrics::End;
+
+/// Maximum damaged files named in the error of a copy's record.
+const NAMED: usize = 3;
+
+/// A copy on disk that must be verified before use, and the lock that protects it.
+pub(crate) struct UnverifiedCopy<'a> {
+    /// The node's shared state.
+    pub host: &'a Host,
+    /// The session under which the copy is reported.
+    pub session: &'a ActiveSession,
+    /// The view of the records in which the copy was found.
+    pub view: &'a View,
+    /// The package's record.
+    pub found: &'a Unit,
+    /// Identifies the copy and the reporting node.
+    pub report: &'a CopyReport,
+    /// The operation's lock.
+    pub turn: OperationLock,
+}
+
+impl UnverifiedCopy<'_> {
+    /// Verifies the copy, repairs it if necessary, and reports it as PRESENT.
+    pub(crate) async fn settle(self) -> Result<(), EnsureError> {
+        let CopyReport { unit, op, .. } = self.report;
+        let scope = Scope::copy_on(unit, &self.report.me.node, self.report.for_job.as_ref());
+        let manifest = manifest_of(self.host, self.session, self.found).await?;
+        let bytes = manifest.total_bytes();
+        let damage = match verify(self.host, unit, op, &manifest).await.map_err(CopyError::from)? {
+            Some(report) => describe_damage(&report),
+            None => Some("the copy is missing".to_owned()),
+        };
+        let Some(damage) = damage else {
+            return Ok(self
+                .host
+                .commit(self.session, &scope, |view| present(view, self.report, bytes))
+                .await?);
+        };
+        let running = self.host.gates.running(op);
+        if running > 0 {
+            return Err(Rejection::not_yet(format!(
+                "the copy on node {} is damaged ({damage}); it will be replaced when its {running} running uses \
+                 have ended",
+                self.host.options.name
+            ))
+            .into());
+        }
+        tracing::warn!(package = %unit, damage, "the local copy of a package is damaged; replacing it");
+        self.host.commit(self.session, &scope, |view| fetching(view, self.report, 0)).await?;
+        match self.replace(manifest).await {
+            Ok(()) => {
+                self.host.metrics.fetches.get_or_create(&End { end: "ok" }).inc();
+                tracing::info!(package = %unit, bytes, "repaired the local copy of a package");
+                Ok(self.host.commit(self.session, &scope, |view| present(view, self.report, bytes)).await?)
+            }
+            Err(error) => {
+                self.host.metrics.fetches.get_or_create(&End { end: "failed" }).inc();
+                let reason = format!("the copy is damaged ({damage}), and its repair failed: {error}");
+                tracing::warn!(package = %unit, reason, "failed to repair the local copy of a package");
+                let error = CopyError { code: error.code, why: reason };
+                self.host.commit(self.session, &scope, |view| error.plan(view, self.report)).await?;
+                Err(error.into())
+            }
+        }
+    }
+
+    async fn replace(&self, manifest: DiskManifest) -> Result<(), CopyError> {
+        let CopyReport { unit, op, .. } = self.report;
+        let row = self.view.get(&CopyKey::new(unit, &self.report.me.node))?;
+        let is_first_try = row.is_none_or(|row| row.state != CopyState::Failed);
+        let view = load(self.host, self.session, sources_scope(unit)).await?;
+        let sources = find_sources(self.host, &view, unit, self.found, &manifest, is_first_try).await?;
+        let (name, version) = (unit.name.clone(), unit.version.clone());
+        let wanted = FetchRequest { op: op.clone(), name: name.clone(), version: version.clone(), manifest };
+        let good = self.host.fetcher.receive(&wanted, &sources).await?;
+        let (turn, op, proven) = (self.turn.clone(), op.clone(), was_ready(self.found));
+        self.host
+            .on_disk(move |store| {
+                let _turn = turn;
+                if proven {
+                    // The package was READY, so its registered files belong to it even if this node has not confirmed
+                    // them yet.
+                    store.confirm(&name, &version, &op)?;
+                }
+                good.replace(&name, &version)
+            })
+            .await?;
+        Ok(())
+    }
+}
+
+/// Hashes this node's copy and compares it with `manifest`. Returns `None` if there is no copy.
+async fn verify(
+    host: &Host,
+    unit: &UnitId,
+    op: &str,
+    manifest: &DiskManifest,
+) -> Result<Option<VerifyReport>, StoreError> {
+    let (unit, op, manifest) = (unit.clone(), op.to_owned(), manifest.clone());
+    host.on_disk(move |store| store.verify_against(&unit.name, &unit.version, &op, &manifest)).await
+}
+
+/// Describes the damage that [`package_files::PackageStore::quick_verify`] finds in this node's copy, if any.
+pub(crate) async fn quick_damage(host: &Host, unit: &UnitId) -> Option<String> {
+    let unit = unit.clone();
+    match host.on_disk(move |store| store.quick_verify(&unit.name, &unit.version)).await {
+        Ok(report) => describe_damage(&report?),
+        Err(error) => Some(error.to_string()),
+    }
+}
+
+/// Summarizes the damaged files in one line. Returns `None` if there are none.
+pub(crate) fn describe_damage(report: &VerifyReport) -> Option<String> {
+    let all: Vec<String> =
+        report.damage().map(|(path, state)| format!("{path} {}", state.as_str())).collect();
+    let more = all.len().saturating_sub(NAMED);
+    let named = all.get(..NAMED).unwrap_or(&all).join(", ");
+    match (all.len(), more) {
+        (0, _) => None,
+        (_, 0) => Some(named),
+        (_, more) => Some(format!("{named} and {more} more")),
+    }
+}
+
+/// Marks this node's copy as CORRUPT, so that the agent replaces it. A record that is already unusable is not changed.
+/// Returns true if the record is now CORRUPT.
+pub(crate) async fn mark_corrupt(
+    host: &Host,
+    session: &ActiveSession,
+    package: &PackageRef,
+    damage: &str,
+) -> Result<bool, Rejection> {
+    let report = crate::packages::copy::report(session, package);
+    let key = CopyKey::new(&package.unit, &report.me.node);
+    let scope = Scope::copy_on(&package.unit, &report.me.node, None);
+    let _reread = host.rereads.afterwards(&package.unit);
+    host.commit(session, &scope, |view| {
+        let state = view.get(&key)?.filter(|row| row.op == package.op).map(|row| row.state);
+        Ok(match state {
+            Some(CopyState::Present | CopyState::Draining) => corrupt(view, &report, damage)?.map(|()| true),
+            Some(CopyState::Corrupt) => Plan::already(true),
+            Some(CopyState::Fetching | CopyState::Failed) | None => Plan::already(false),
+        })
+    })
+    .await
+}

@@ -1,0 +1,27 @@
+//! Keeps new packages from pushing the logs of ended jobs off the disk.
+
+use std::sync::atomic::Ordering;
+
+use package_files::{Manifest, StoreError};
+use records::record::UnitOrigin;
+
+use crate::state::Host;
+
+/// A package of at most this size needs only `icp.min-free`, so that a node whose disk other data has filled stays usable.
+const NEGLIGIBLE_BYTES: u64 = 1 << 20;
+
+/// Fails if a new package of this size would take the space that the node keeps free by deleting logs. The files of a run are
+/// exempt like its job, because they are removed after it.
+pub(super) async fn check_reserve(host: &Host, origin: UnitOrigin, bytes: u64) -> Result<(), StoreError> {
+    if origin == UnitOrigin::Private || bytes <= NEGLIGIBLE_BYTES {
+        return Ok(());
+    }
+    let reserve = host.upload_reserve_bytes.load(Ordering::Relaxed);
+    host.on_disk(move |store| store.check_space_above(bytes, reserve)).await
+}
+
+/// Returns how much of the package of `op` this node does not have yet.
+pub(super) async fn lacking_bytes(host: &Host, op: &str, manifest: &Manifest) -> u64 {
+    let (op, manifest) = (op.to_owned(), manifest.clone());
+    host.on_disk(move |store| store.lacking_bytes(&op, &manifest)).await
+}

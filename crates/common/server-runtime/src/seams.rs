@@ -1,0 +1,59 @@
+//! Reads the system's clocks and randomness, and implements the `Clock` and `Rng` traits of `kv-types` with them.
+
+use std::time::{Duration, Instant};
+
+use kv_types::seams::{Clock, Rng};
+
+/// Returns the time on which the cluster's hosts agree, in milliseconds since the Unix epoch. Use it for dates only: it
+/// can step, so it must not drive a timeout or a lease.
+pub fn now_ms() -> u64 {
+    cluster_clock::now_ms()
+}
+
+/// The system's monotonic clock, measured from the creation of this value.
+#[derive(Debug, Clone)]
+pub struct SystemClock {
+    start: Instant,
+}
+
+impl SystemClock {
+    /// A clock that starts now.
+    pub fn new() -> Self {
+        Self { start: Instant::now() }
+    }
+}
+
+impl Default for SystemClock {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl Clock for SystemClock {
+    fn now(&self) -> Duration {
+        self.start.elapsed()
+    }
+}
+
+/// A random number generator seeded by the operating system.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct SystemRng;
+
+impl Rng for SystemRng {
+    fn next_u64(&self) -> u64 {
+        rand::random()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_clock_never_goes_back_and_chance_varies() {
+        let clock = SystemClock::new();
+        let first = clock.now();
+        assert!(clock.now() >= first);
+        assert_ne!(SystemRng.next_u64(), SystemRng.next_u64());
+    }
+}

@@ -1,0 +1,62 @@
+//! Makes a package removable whose record or copy records are damaged.
+
+use kv_client::TypedKey;
+
+use super::{UNKNOWN, discard_in};
+use crate::keys::{CopyKey, PinKey, UnitKey, UseKey, below};
+use crate::names::UnitId;
+use crate::plan::{Plan, TxnBuilder};
+use crate::record::{NodeRef, Policy, Unit, UnitOrigin, UnitState};
+use crate::refusal::Rejection;
+use crate::view::View;
+
+/// Starts the safe removal of a package whose record is damaged. Scope: [`crate::Scope::package`].
+///
+/// Damaged copy records are deleted too, because the removal would wait for them forever.
+pub fn salvage_package(view: &View, unit: &UnitId) -> Result<Plan<()>, Rejection> {
+    let key = UnitKey::new(unit);
+    let mut txn = TxnBuilder::new().if_unchanged_since(view, &key);
+    if view.is_damaged(&key)? {
+        txn = txn.put_unit(view, &key, &placeholder(view, unit)?);
+    } else {
+        // Rejects a record of a newer version.
+        view.get(&key)?;
+    }
+    let copies = below(CopyKey::PREFIX, unit);
+    for kv in view.snapshot().scan(copies.as_bytes()) {
+        if let Some(copy) = std::str::from_utf8(&kv.key).ok().and_then(CopyKey::decode) {
+            txn = discard_in(view, txn, &copy)?;
+        }
+    }
+    Ok(txn.returning(()))
+}
+
+/// Keeps the operation id of the pins, uses and copies: with another one, the nodes would stop the package's jobs.
+fn placeholder(view: &View, unit: &UnitId) -> Result<Unit, Rejection> {
+    let (pins, uses) = (below(PinKey::PREFIX, unit), below(UseKey::PREFIX, unit));
+    let pinned = view.under::<PinKey>(&pins)?.into_iter().map(|(_, pin)| pin.value.op);
+    let used = view.under::<UseKey>(&uses)?.into_iter().map(|(_, used)| used.value.op);
+    let copied =
+        view.under::<CopyKey>(&below(CopyKey::PREFIX, unit))?.into_iter().map(|(_, copy)| copy.value.op);
+    let is_held = view.count(&pins)? + view.count(&uses)? > 0;
+    Ok(Unit {
+        op: pinned.chain(used).chain(copied).next().unwrap_or_else(|| UNKNOWN.into()),
+        state: if is_held { UnitState::Removing } else { UnitState::Purging },
+        origin: UnitOrigin::Icp,
+        coordinator: NodeRef::default(),
+        epoch: 1,
+        manifest: None,
+        uploading: false,
+        bytes: 0,
+        files: 0,
+        policy: Policy::All,
+        targets: Vec::new(),
+        error: Some("removed; its record was damaged".into()),
+        // Only a job proves that the package was READY. Otherwise nodes must not delete registered files.
+        aborted: !is_held,
+        request: None,
+        created_at_ms: 0,
+        from: None,
+        extra: Default::default(),
+    })
+}

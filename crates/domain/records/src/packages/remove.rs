@@ -1,0 +1,191 @@
+//! Starts the removal of a package: a safe one that waits for its jobs (T5: READY -> REMOVING), or a forced one (T6:
+//! any state -> PURGING).
+
+use kv_client::{Stored, TypedKey};
+use serde::Serialize;
+
+use super::held::{held_by, held_error, unless_held};
+use super::publish::settle_request;
+use super::refs::{Refs, refs};
+use super::register::was_ready;
+use super::{existing, start_removal};
+use crate::keys::{PinKey, UnitKey, below};
+use crate::names::UnitId;
+use crate::ownership::Actor;
+use crate::plan::{Plan, TxnBuilder};
+use crate::record::{ReqOutcome, Unit, UnitState};
+use crate::refusal::{Class, Rejection};
+use crate::view::View;
+
+/// A request to remove a package.
+#[derive(Debug, Clone)]
+pub struct Remove {
+    /// The package to remove.
+    pub unit: UnitId,
+    /// If set, the package is removed only if it has this operation id.
+    pub op: Option<String>,
+    /// The reason, which is stored in the package's record.
+    pub reason: String,
+}
+
+/// A removal in progress.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Removal {
+    /// The package's operation id, with which a caller waits for the removal of exactly this package.
+    pub op: String,
+    /// The package's new state.
+    pub state: UnitState,
+    /// The references to the package. A forced removal does not wait for them.
+    pub refs: Refs,
+}
+
+/// What a removal would do.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, utoipa::ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Preview {
+    /// The package name.
+    pub name: String,
+    /// The package version.
+    pub version: String,
+    /// The id of the operation that created the package.
+    pub op: String,
+    /// The package's current state.
+    pub from: UnitState,
+    /// The state that the removal would set.
+    pub to: UnitState,
+    /// Jobs and running uses that a safe removal would wait for.
+    pub waits_for: Vec<String>,
+    /// Running uses that a forced removal would end.
+    pub ends: Vec<String>,
+    /// Nodes that would delete their copies. A node that is down does so when it returns.
+    pub deletes: Vec<String>,
+    /// The references to the package.
+    pub refs: Refs,
+}
+
+/// T5: starts a safe removal. It is idempotent, and fails with 409 `IN_PROGRESS` while the package is CREATING, and
+/// with `WRONG_STATE` while a schedule or a deployment holds it. Scope: [`crate::Scope::package`].
+pub fn remove(view: &View, request: &Remove) -> Result<Plan<Removal>, Rejection> {
+    let (key, found) = find(view, request)?;
+    let removal = |state| {
+        let refs = Refs { status: state, ..refs(view, &request.unit)? };
+        Ok::<_, Rejection>(Removal { op: found.op.clone(), state, refs })
+    };
+    match found.state {
+        UnitState::Removing | UnitState::Purging => Ok(Plan::already(removal(found.state)?)),
+        UnitState::Creating => Err(Rejection::new(
+            Class::InProgress,
+            format!(
+                "{} is being created by node {}: wait, or force the removal",
+                request.unit, found.coordinator.node
+            ),
+        )),
+        UnitState::Ready => {
+            let Some(txn) = unless_held(view, &request.unit)? else {
+                return Err(held_error(view, view, &request.unit)?);
+            };
+            let txn = start_removal(view, txn, &key, &found, &request.reason);
+            Ok(txn.returning(removal(UnitState::Removing)?))
+        }
+    }
+}
+
+/// Fails as [`remove`] does for a package that is held, but names only the holders in `shown`: the part of `view` that the
+/// user may read. Scope: [`crate::Scope::package`].
+pub fn check_unheld(view: &View, shown: &View, request: &Remove) -> Result<(), Rejection> {
+    let (_, found) = find(view, request)?;
+    if found.state == UnitState::Ready && !held_by(view, &request.unit)?.is_empty() {
+        return Err(held_error(view, shown, &request.unit)?);
+    }
+    Ok(())
+}
+
+/// Like [`remove`], for a user. The jobs of several users can have the package of one local file, and
+/// its removal would keep the others from changing their jobs. `shown` is as for [`check_unheld`].
+pub fn remove_as(
+    view: &View,
+    shown: &View,
+    request: &Remove,
+    actor: &Actor,
+) -> Result<Plan<Removal>, Rejection> {
+    let unit = &request.unit;
+    actor.check(view, &UnitKey::new(unit))?;
+    if actor.is_restricted() && super::is_content_named(unit) && view.count(&below(PinKey::PREFIX, unit))? > 0
+    {
+        return Err(Rejection::wrong_state(format!(
+            "package {unit} is a local file of a job, and is removed by itself when no job needs it"
+        )));
+    }
+    check_unheld(view, shown, request)?;
+    remove(view, request)
+}
+
+/// T6: makes the nodes delete their copies immediately, even if jobs run on them. A coordinator that is still creating
+/// the package is fenced. Scope: [`crate::Scope::package`] and the request.
+///
+/// A restricted user must own the package, and no job may have pinned it: the removal would kill that job.
+pub fn force_remove_as(view: &View, request: &Remove, actor: &Actor) -> Result<Plan<Removal>, Rejection> {
+    let (key, found) = find(view, request)?;
+    actor.check_force_remove(view, &request.unit)?;
+    let pins = below(PinKey::PREFIX, &request.unit);
+    let state = UnitState::Purging;
+    let held = Refs { status: state, ..refs(view, &request.unit)? };
+    let outcome = Removal { op: found.op.clone(), state, refs: held };
+    if found.state == UnitState::Purging {
+        return Ok(Plan::already(outcome));
+    }
+    let mut record = found.value.clone();
+    record.aborted = found.state == UnitState::Creating;
+    record.state = UnitState::Purging;
+    record.error = Some(request.reason.clone());
+    let mut txn = TxnBuilder::new()
+        .if_unchanged(&key, &found)
+        .when(actor.is_restricted(), |txn| txn.if_prefix_empty(&pins));
+    if found.state == UnitState::Creating {
+        txn = settle_request(view, txn, &found, ReqOutcome::Failed(request.reason.clone()))?;
+    }
+    Ok(txn.put_unit(view, &key, &record).delete_prefix(&pins).returning(outcome))
+}
+
+/// Fails if the package has been READY. Followed by [`force_remove_as`] on the same view, it aborts a create operation
+/// without ever removing a package that jobs may use. Scope: [`crate::Scope::package`].
+pub fn check_abortable(view: &View, request: &Remove) -> Result<(), Rejection> {
+    let (_, found) = find(view, request)?;
+    if was_ready(&found) {
+        return Err(Rejection::wrong_state(format!(
+            "{} is already created: remove it instead",
+            request.unit
+        )));
+    }
+    Ok(())
+}
+
+/// Returns what [`remove`] or [`force_remove_as`] would do, or the error that it would return, without writing.
+/// Scope: [`crate::Scope::package`].
+pub fn preview(view: &View, request: &Remove, forced: bool) -> Result<Preview, Rejection> {
+    let plan =
+        if forced { force_remove_as(view, request, &Actor::ANONYMOUS)? } else { remove(view, request)? };
+    let Removal { op, state, .. } = plan.into_result(view.revision());
+    let refs = refs(view, &request.unit)?;
+    let running = refs.uses.iter().map(|hold| format!("{} on {}", hold.holder, hold.node)).collect();
+    let waits = state == UnitState::Removing;
+    Ok(Preview {
+        name: request.unit.name.clone(),
+        version: request.unit.version.clone(),
+        op,
+        from: refs.status,
+        to: state,
+        waits_for: if waits { refs.holders() } else { Vec::new() },
+        ends: if waits { Vec::new() } else { running },
+        deletes: refs.nodes.iter().map(|hold| hold.node.clone()).collect(),
+        refs,
+    })
+}
+
+fn find(view: &View, request: &Remove) -> Result<(UnitKey, Stored<Unit>), Rejection> {
+    let found = existing(view, &request.unit)?;
+    if request.op.as_ref().is_some_and(|op| *op != found.op) {
+        return Err(Rejection::not_found(format!("package {} was removed and created again", request.unit)));
+    }
+    Ok((UnitKey::new(&request.unit), found))
+}

@@ -1,0 +1,160 @@
+//! Defines what a submitter states about a run beyond Flink's request.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use kv_client::{Extra, RecordError};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::labels::Labels;
+use super::quantity::{Cpus, Memory, TimeLimit};
+use crate::record::fields::unreadable;
+use crate::record::{Mode, StatedRequest};
+use crate::refusal::Rejection;
+
+/// What a submitter states about a run beyond Flink's request. A retry must state the same.
+// Each field is stored under its JSON name in the `extra` of the run, the job and the token. The functions below work
+// on the JSON form, so a new field needs only its line here. Its default must mean "not stated". One with
+// `skip_serializing_if`, which keeps the stored form of earlier deployments, also needs a line in `fields`.
+// Every user of the REST API can read these fields.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RunOptions {
+    /// The run's labels: at most 16, with keys and values of 1 to 63 bytes.
+    pub labels: BTreeMap<String, String>,
+    /// The memory of all of the job's processes, at least 16MiB. Its node reserves it, and kills a job that uses more.
+    pub memory: Option<Memory>,
+    /// The job's CPUs, at least 0.01. Its node reserves them, and throttles a job that uses more.
+    pub cpus: Option<Cpus>,
+    /// The time from the first start of main() after which the job is stopped and fails, at least 1s.
+    pub time_limit: Option<TimeLimit>,
+    /// The labels that the job's node must have, within the limits of `labels`.
+    pub require: BTreeMap<String, String>,
+    /// From 1 to 100. Waiting jobs of a higher priority start first. The default is 50.
+    pub priority: Option<u32>,
+    /// Environment variables of main(), each with the name of the secret that has its value.
+    pub secret_env: BTreeMap<String, String>,
+    /// Files in the working directory of main(), each with the name of the secret that has its content.
+    pub secret_files: BTreeMap<String, String>,
+    /// With `application`, the nodes start a JobManager and TaskManagers for the job. It implies engine `flink`, and
+    /// `memory` and `cpus` are then those of each TaskManager.
+    pub mode: Option<Mode>,
+    /// The line of Flink that an application runs on, such as `1.20`. The default is that of `engine.flink.home`.
+    pub flink_version: Option<String>,
+    /// The spare TaskManagers of an application, which take over the tasks of one that fails. The default is 0.
+    /// With any, the application also has a standby JobManager.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub standby: Option<u32>,
+    /// Packages whose files are put into the working directory of each of the job's processes, each as `NAME:VERSION`, or
+    /// as `NAME` for the latest version.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub files: Vec<String>,
+}
+
+/// The priority of a run that states none.
+const DEFAULT_PRIORITY: u32 = 50;
+
+/// The most spare TaskManagers of an application.
+const MAX_STANDBY: u32 = 16;
+
+/// Rejects a stated value outside `range`.
+fn check_range<T: PartialOrd + Display>(
+    name: &str,
+    value: Option<T>,
+    range: RangeInclusive<T>,
+) -> Result<(), Rejection> {
+    let Some(value) = value.filter(|value| !range.contains(value)) else { return Ok(()) };
+    Err(Rejection::bad_request(format!(
+        "{name}: expected {} to {}, found {value}",
+        range.start(),
+        range.end()
+    )))
+}
+
+impl RunOptions {
+    /// Normalizes the options of a request and checks their limits. Stored options are not checked, because a later
+    /// release may have other limits.
+    pub fn validated(mut self) -> Result<Self, Rejection> {
+        self.labels = Labels::new(self.labels)?.into();
+        self.require = Labels::of_field("require", self.require)?.into();
+        check_range("memory", self.memory, Memory::from_bytes(16 << 20)..=Memory::from_bytes(1 << 50))?;
+        check_range("cpus", self.cpus, Cpus::from_millis(10)..=Cpus::from_millis(100_000_000))?;
+        let [shortest, longest] = [1, 36_500 * 86_400].map(|seconds| Duration::from_secs(seconds).into());
+        check_range("timeLimit", self.time_limit, shortest..=longest)?;
+        check_range("priority", self.priority, 1..=100)?;
+        check_range("standby", self.standby, 0..=MAX_STANDBY)?;
+        let is_number =
+            |part: &str| (1..=3).contains(&part.len()) && part.bytes().all(|it| it.is_ascii_digit());
+        let is_line = |text: &str| {
+            text.split_once('.').is_some_and(|(major, minor)| is_number(major) && is_number(minor))
+        };
+        if let Some(text) = self.flink_version.as_ref().filter(|text| !is_line(text)) {
+            let found: String = text.chars().take(20).collect();
+            return Err(Rejection::bad_request(format!(
+                "flinkVersion: expected two numbers, such as 1.20, found {found:?}"
+            )));
+        }
+        Ok(self)
+    }
+
+    /// True if the run has Flink processes of its own.
+    pub fn is_application(&self) -> bool {
+        self.mode == Some(Mode::Application)
+    }
+
+    /// Returns all packages that a run names, in the order of [`crate::record::JobSpec::class_path`].
+    pub fn packages_with(&self, stated: &StatedRequest) -> Vec<String> {
+        stated.packages.iter().flatten().chain(&self.files).cloned().collect()
+    }
+
+    /// Returns the priority, with the default applied.
+    pub(crate) fn effective_priority(&self) -> u32 {
+        self.priority.unwrap_or(DEFAULT_PRIORITY)
+    }
+
+    /// Returns every option by its JSON name. A token stores all, so that an absent one is known to be unrecorded.
+    pub fn fields(&self) -> Extra {
+        match serde_json::json!(self) {
+            Value::Object(mut fields) => {
+                fields.entry("standby").or_insert(Value::Null);
+                fields.entry("files").or_insert(Value::Array(Vec::new()));
+                fields
+            }
+            _ => unreachable!("a struct serializes to an object"),
+        }
+    }
+
+    /// Returns the options that do not have their default, by their JSON names. A run and a job store only these.
+    pub fn stated(&self) -> Extra {
+        self.differing(&Self::default())
+    }
+
+    /// Returns the options whose value differs in `other`.
+    pub(crate) fn differing(&self, other: &Self) -> Extra {
+        if self == other {
+            return Extra::new();
+        }
+        let other = other.fields();
+        self.fields().into_iter().filter(|(name, value)| other.get(name) != Some(value)).collect()
+    }
+
+    pub(in crate::record) fn read(extra: &Extra) -> Result<Self, RecordError> {
+        Self::deserialize(extra).map_err(|error| {
+            // serde's error does not name the field.
+            let fails =
+                |field: &(String, Value)| Self::deserialize(Extra::from_iter([field.clone()])).is_err();
+            unreadable(&extra.clone().into_iter().find(fails).unwrap_or_default().0, &error)
+        })
+    }
+}
+
+impl From<Labels> for RunOptions {
+    fn from(labels: Labels) -> Self {
+        let mut options = Self::default();
+        options.labels.extend(BTreeMap::from(labels));
+        options
+    }
+}

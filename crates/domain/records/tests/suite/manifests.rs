@@ -1,0 +1,110 @@
+//! Tests the garbage collection of manifests that no package references, and its race with a create of the same
+//! content. Packages with the same files share one manifest, which lists them as its *holders*.
+
+use records::keys::{ManifestKey, UnitKey};
+use records::packages::{self, collect_manifest, manifest_scope, unreferenced_manifests};
+use records::record::Manifest;
+use records::{Plan, TxnBuilder, invariants};
+
+use crate::world::{Proc, World, content, reserve, unit};
+
+/// The digest of `content("x")`.
+const DIGEST: &str = "digest-x";
+
+/// Stores a manifest that lists these packages as its holders, whether or not they exist.
+fn put_manifest(world: &World, holders: &[&str]) {
+    let (digest, mut manifest) = content("x");
+    manifest.holders = holders.iter().map(|holder| (*holder).to_owned()).collect();
+    let plan: Plan<()> = TxnBuilder::new().put(&ManifestKey { digest }, &manifest).returning(());
+    world.kv.apply_txn(plan.txn()).unwrap();
+}
+
+fn manifest(world: &World) -> Option<Manifest> {
+    world.view().get(&ManifestKey { digest: DIGEST.into() }).unwrap().map(|found| found.value)
+}
+
+fn world_with_node() -> (World, Proc) {
+    let world = World::default();
+    let node = world.server("n1");
+    (world, node)
+}
+
+#[test]
+fn an_unreferenced_manifest_is_found_and_collected_once() {
+    let (world, node) = world_with_node();
+    put_manifest(&world, &["gone:1", "not a package"]);
+    world.kv.apply_txn(plan_create(&world, &node, "other:1", "y").txn()).unwrap();
+    let view = world.view();
+    let referenced = view.all::<UnitKey>().unwrap();
+    let referenced = referenced.iter().filter_map(|(_, unit)| unit.manifest.as_deref()).collect();
+    assert_eq!(unreferenced_manifests(&view, &referenced).unwrap(), [DIGEST]);
+    // The scope covers every key that the planner reads.
+    let scope = manifest_scope(&view, DIGEST).unwrap();
+    assert_eq!(scope.ranges().len(), 2, "the manifest and gone:1");
+    world.must(|view| collect_manifest(view, DIGEST));
+    assert_eq!(manifest(&world), None);
+    assert_eq!(invariants(&world.view()), []);
+    assert!(collect_manifest(&world.view(), DIGEST).unwrap().is_empty(), "the manifest is already deleted");
+    assert!(
+        collect_manifest(&world.view(), "digest-y").unwrap().is_empty(),
+        "other:1 still references this manifest"
+    );
+}
+
+/// Plans the create of the package `id` with the files of `content(name)`.
+fn plan_create(world: &World, node: &Proc, id: &str, name: &str) -> Plan<packages::Reserved> {
+    packages::reserve_package(&world.view(), &reserve(id, name, node)).unwrap()
+}
+
+#[test]
+fn collection_removes_stale_holders_and_keeps_the_existing_one() {
+    let (world, node) = world_with_node();
+    let package = world.package("lib:1", &node, "x");
+    put_manifest(&world, &["lib:1", "gone:1"]);
+    world.must(|view| collect_manifest(view, DIGEST));
+    assert_eq!(manifest(&world).unwrap().holders, [package.unit.to_string()]);
+    assert_eq!(invariants(&world.view()), []);
+}
+
+/// Whichever transaction commits first, the new package ends up with a manifest.
+#[test]
+fn a_create_of_the_same_content_and_the_collection_exclude_each_other() {
+    // Each case has the package to create, and the stale holders that the manifest lists. `?` is not a valid package
+    // id.
+    for (id, holders) in [("lib:1", vec!["lib:1"]), ("new:1", vec![]), ("new:1", vec!["new:1", "?"])] {
+        let (world, node) = world_with_node();
+        put_manifest(&world, &holders);
+        // The create commits first.
+        let collect = collect_manifest(&world.view(), DIGEST).unwrap();
+        let create = plan_create(&world, &node, id, "x");
+        assert!(world.kv.apply_txn(create.txn()).unwrap().value.succeeded);
+        assert_eq!(
+            world.commit(collect),
+            None,
+            "{id} {holders:?}: the collection must fail after the create"
+        );
+        assert!(manifest(&world).unwrap().holders.contains(&id.to_owned()));
+
+        // The collection commits first, and the create is planned again.
+        let (world, node) = world_with_node();
+        put_manifest(&world, &holders);
+        let create = plan_create(&world, &node, id, "x");
+        world.must(|view| collect_manifest(view, DIGEST));
+        assert_eq!(world.commit(create), None, "{id} {holders:?}: the create must fail after the collection");
+        let again = plan_create(&world, &node, id, "x");
+        assert!(world.commit(again).is_some());
+        assert_eq!(manifest(&world).unwrap().holders, [unit(id).to_string()]);
+    }
+}
+
+#[test]
+fn the_stored_records_of_a_package_with_modes_are_read() {
+    use kv_client::record::from_bytes;
+    use records::record::Unit;
+
+    let manifest: Manifest = from_bytes(include_bytes!("../../testdata/manifest-with-modes.json")).unwrap();
+    assert!(manifest.has_modes() && manifest.files[0].executable && !manifest.files[1].executable);
+    assert_eq!(manifest.directories(), ["var/log"]);
+    let unit: Unit = from_bytes(include_bytes!("../../testdata/package-with-modes.json")).unwrap();
+    assert!(unit.records_modes());
+}

@@ -1,0 +1,98 @@
+//! Defines the bodies of a resumable upload: the file list, the files that are missing, and the bytes received.
+
+use package_files::Digest;
+use records::UnitId;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The manifest of a package, which is sent before its files.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct FileList {
+    /// The package's files: 1 to 4096.
+    pub files: Vec<ListedFile>,
+    /// The paths of up to 4096 empty directories. If any file is executable, send this field even if it is empty, so
+    /// that a node without support for file modes rejects the list instead of ignoring the modes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub directories: Option<Vec<String>>,
+}
+
+/// A file in a package's manifest.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct ListedFile {
+    /// The file's relative path in the package, with `/` as the separator.
+    #[schema(example = "lib/a.jar")]
+    pub path: String,
+    /// The file's size in bytes.
+    pub size: u64,
+    /// The BLAKE3 hash of the file's content: 64 hexadecimal digits.
+    #[schema(value_type = String)]
+    pub blake3: Digest,
+    /// Whether the file is executable.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub executable: Option<bool>,
+}
+
+/// A package that is reserved and waits for its files.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct Begun {
+    /// The package's name.
+    pub name: String,
+    /// The package's version.
+    pub version: String,
+    /// Always CREATING.
+    pub status: String,
+    /// The BLAKE3 digest of the manifest.
+    #[schema(value_type = String)]
+    pub digest: Digest,
+    /// The node that coordinates the create.
+    pub coordinator: String,
+    /// The operation, and the files that the client must send.
+    #[serde(flatten)]
+    pub upload: Missing,
+}
+
+impl Begun {
+    /// Creates the response.
+    pub fn new(UnitId { name, version }: UnitId, digest: Digest, coordinator: &str, upload: Missing) -> Self {
+        Self {
+            name,
+            version,
+            status: "CREATING".to_owned(),
+            digest,
+            coordinator: coordinator.to_owned(),
+            upload,
+        }
+    }
+}
+
+/// The progress of a package upload.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct Missing {
+    /// The operation id of the create. Pass it as `op` when you upload files.
+    pub op: String,
+    /// The files that remain to be uploaded.
+    pub missing: Vec<MissingFile>,
+}
+
+/// A file that the client must upload.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct MissingFile {
+    /// The file's BLAKE3 hash.
+    #[schema(value_type = String)]
+    pub blake3: Digest,
+    /// The file's size in bytes.
+    pub size: u64,
+    /// The number of bytes received so far. Resume the upload at this offset.
+    pub received: u64,
+}
+
+/// The progress of a file upload.
+#[derive(Debug, Clone, Serialize, ToSchema)]
+pub struct Received {
+    /// The file's BLAKE3 hash.
+    #[schema(value_type = String)]
+    pub blake3: Digest,
+    /// The number of bytes received so far. If it equals the file's size, the hash was verified.
+    pub received: u64,
+}

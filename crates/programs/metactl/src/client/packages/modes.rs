@@ -1,0 +1,43 @@
+//! Decides whether a create sends executable bits and empty directories, given the stored package.
+
+use records::{Scope, UnitId, keys::UnitKey, record::UnitState};
+use rest_types::{FileList, ListedFile};
+
+use super::files::Content;
+use crate::{client::Client, exit::Failure};
+
+/// Returns the file list that creates `unit`.
+pub(crate) async fn file_list(
+    client: Client<'_>,
+    unit: &UnitId,
+    content: &Content,
+) -> Result<FileList, Failure> {
+    if !content.has_modes() {
+        return list_of(content, false);
+    }
+    let view = client.load(Scope::default().and_key(&UnitKey::new(unit))).await?;
+    let stored = view.get(&UnitKey::new(unit))?;
+    if stored.is_some_and(|stored| stored.state == UnitState::Ready && !stored.records_modes()) {
+        eprintln!(
+            "warning: {unit} was stored without executable bits and empty directories; to keep them, remove it first \
+             or use another version"
+        );
+        return list_of(&content.clone().without_modes(), false);
+    }
+    list_of(content, true)
+}
+
+fn list_of(content: &Content, has_modes: bool) -> Result<FileList, Failure> {
+    let mut list = FileList::default();
+    for file in &content.files {
+        let hash = file.blake3.parse().map_err(|error| Failure::usage(format!("{}: {error}", file.path)))?;
+        list.files.push(ListedFile {
+            path: file.path.clone(),
+            size: file.size,
+            blake3: hash,
+            executable: file.executable,
+        });
+    }
+    list.directories = has_modes.then(|| content.directories.clone());
+    Ok(list)
+}

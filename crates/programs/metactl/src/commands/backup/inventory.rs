@@ -1,0 +1,101 @@
+//! Finds the packages that a snapshot needs, by reading their records at the snapshot's revision.
+
+use std::cmp::Reverse;
+
+use kv_client::TypedKey as _;
+use kv_types::Revision;
+use package_files::{Digest, FileEntry, Manifest, Modes};
+use records::{
+    Scope, UnitId, View,
+    keys::{ManifestKey, PinKey, UnitKey, below},
+    record::{self, Unit, UnitOrigin, UnitState},
+};
+
+use super::format::{Missing, Package};
+use crate::{exit::Failure, store::Store};
+
+/// The packages at one revision.
+#[derive(Default)]
+pub(crate) struct Inventory {
+    /// Newest first, because a new package is the most likely to be removed before it is downloaded.
+    pub packages: Vec<Package>,
+    /// The packages whose records are unreadable.
+    pub unreadable: Vec<Missing>,
+}
+
+impl Inventory {
+    /// Reads the packages at `revision`.
+    pub(crate) async fn collect(store: &Store, revision: Revision) -> Result<Self, Failure> {
+        let scope = Scope::default().and_all::<UnitKey>().and_all::<PinKey>();
+        let view = crate::client::load_at(store, scope, revision).await?;
+        let mut inventory = Self::default();
+        for key in view.keys::<UnitKey>()? {
+            if let Some(error) = view.read_error(&key)? {
+                inventory.add_unreadable(&key.unit, format!("its record is unreadable: {error}"));
+            }
+        }
+        let mut units = view.all::<UnitKey>()?;
+        units.sort_by_key(|(_, found)| Reverse(found.create_revision));
+        for (UnitKey { unit }, found) in units {
+            if !is_needed(&view, &unit, &found)? {
+                continue;
+            }
+            let Some(digest) = found.manifest.as_ref().and_then(|text| text.parse::<Digest>().ok()) else {
+                inventory.add_unreadable(&unit, "its record names no manifest".to_owned());
+                continue;
+            };
+            inventory.packages.push(Package { unit, op: found.op.clone(), manifest: digest });
+        }
+        Ok(inventory)
+    }
+
+    fn add_unreadable(&mut self, unit: &UnitId, reason: String) {
+        self.unreadable.push(Missing { package: unit.to_string(), reason });
+    }
+}
+
+/// True if a job can still start on the package. A restored cluster rolls back or deletes every other package.
+pub(crate) fn is_needed(view: &View, unit: &UnitId, found: &Unit) -> Result<bool, Failure> {
+    let is_pinned = view.count(&below(PinKey::PREFIX, unit))? > 0;
+    Ok(match found.state {
+        UnitState::Ready => is_pinned || found.origin != UnitOrigin::Private,
+        UnitState::Removing => is_pinned,
+        UnitState::Creating | UnitState::Purging => false,
+    })
+}
+
+/// True if a snapshot that is taken now would no longer need the package.
+pub(crate) async fn is_obsolete(store: &Store, package: &Package) -> Result<bool, Failure> {
+    let view = crate::client::load_from(store, Scope::version(&package.unit)).await?;
+    match view.readable(&UnitKey::new(&package.unit))? {
+        Some(found) if found.op == package.op => Ok(!is_needed(&view, &package.unit, &found)?),
+        _ => Ok(true),
+    }
+}
+
+/// Reads a package's manifest. Returns `None` if its record is missing or damaged.
+pub(crate) async fn manifest(
+    store: &Store,
+    package: &Package,
+    revision: Revision,
+) -> Result<Option<Manifest>, Failure> {
+    let key = ManifestKey { digest: package.manifest.to_string() };
+    let scope = || Scope::default().and_key(&key);
+    let view = match crate::client::load_at(store, scope(), revision).await {
+        // A digest has the same manifest at every revision.
+        Err(failure) if failure.is_compacted() => crate::client::load_from(store, scope()).await?,
+        loaded => loaded?,
+    };
+    let manifest = view.readable(&key)?.and_then(|stored| convert(&stored));
+    Ok(manifest.filter(|manifest| manifest.digest() == package.manifest))
+}
+
+/// Converts a manifest record to the form that nodes store. Returns `None` if it is invalid.
+fn convert(stored: &record::Manifest) -> Option<Manifest> {
+    let (mut files, mut modes) = (Vec::new(), Modes::new([], stored.directories()));
+    for file in &stored.files {
+        files.push(FileEntry { path: file.path.clone(), size: file.size, blake3: file.hash.parse().ok()? });
+        modes.executables.extend(file.executable.then(|| file.path.clone()));
+    }
+    Manifest::new(files).ok()?.with_modes(modes).ok()
+}
