@@ -271,7 +271,7 @@ impl Node {
 
     /// Returns how many writes and syncs have failed, on all disks that it has had.
     pub(crate) fn disk_errors(&self) -> u64 {
-        self.past_disk_errors.get() + self.disk.borrow().refusals()
+        self.past_disk_errors.get() + self.disk.borrow().rejections()
     }
 
     /// Returns a handle that shares the disk's state.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use etcd_api::status::{ErrorClass, classify, refusal_to_status};
+use etcd_api::status::{ErrorClass, classify, rejection_to_status};
 use futures_util::{StreamExt, stream};
 use kv_client::{Kv, KvError, LeaseGranted, Progress, Revisioned, WatchBatch, WatchRequest, Watcher};
 use kv_types::{
@@ -246,7 +246,7 @@ fn unknown_outcome() -> KvError {
 
 /// Converts a rejection into the error that a gRPC client would get.
 fn rejected(rejection: Rejection) -> KvError {
-    match classify(&refusal_to_status(&rejection)) {
+    match classify(&rejection_to_status(&rejection)) {
         ErrorClass::Rejected { code, message } => KvError::Rejected { code, message },
         ErrorClass::Compacted { compact_revision } => KvError::Compacted { compact_revision },
         ErrorClass::NotSent(message) => KvError::NotSent(message),

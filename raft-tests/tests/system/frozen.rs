@@ -137,7 +137,7 @@ async fn a_node_paused_with_its_guard_and_job_is_fenced_when_it_resumes() {
     })
     .await;
     assert!(
-        matches!(&replanned, Err(Failure::Refused(rejection)) if rejection.class == Class::Fenced),
+        matches!(&replanned, Err(Failure::Rejected(rejection)) if rejection.class == Class::Fenced),
         "{replanned:?}"
     );
     scenario.cancel_second_attempt().await;

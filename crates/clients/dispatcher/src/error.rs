@@ -16,7 +16,7 @@ pub enum ApiError {
     Rest(#[from] RestError),
     /// A planner rejected the request.
     #[error(transparent)]
-    Refused(#[from] Rejection),
+    Rejected(#[from] Rejection),
     /// A call to the store failed.
     #[error(transparent)]
     Store(#[from] KvError),
@@ -35,7 +35,7 @@ impl ApiError {
     /// succeed for other records. Otherwise the store failed, or this dispatcher may not write.
     pub(crate) fn is_of_its_records(&self) -> bool {
         match self {
-            Self::Refused(_) | Self::Record(_) => true,
+            Self::Rejected(_) | Self::Record(_) => true,
             Self::Store(KvError::Rejected { code, .. }) => {
                 matches!(*code, INVALID_ARGUMENT | PERMISSION_DENIED)
             }
@@ -48,7 +48,7 @@ impl From<ApiError> for RestError {
     fn from(error: ApiError) -> Self {
         match error {
             ApiError::Rest(error) => error,
-            ApiError::Refused(rejection) => of_refusal(&rejection),
+            ApiError::Rejected(rejection) => of_rejection(&rejection),
             ApiError::Store(error) => of_store(&error),
             ApiError::Record(error) => Self::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
         }
@@ -65,7 +65,7 @@ impl axum::response::IntoResponse for ApiError {
 }
 
 /// Converts a planner's rejection to a response. Except for 400 and 404, the message starts with the error code.
-pub(crate) fn of_refusal(rejection: &Rejection) -> RestError {
+pub(crate) fn of_rejection(rejection: &Rejection) -> RestError {
     let status = StatusCode::from_u16(rejection.class.http_status()).unwrap_or(StatusCode::CONFLICT);
     let text = match rejection.class {
         Class::BadRequest | Class::NotFound => rejection.text.clone(),
@@ -132,15 +132,15 @@ pub(crate) fn retry_later(error: RestError) -> RestError {
 }
 
 /// Returns the 503 for an upload while no node is alive.
-pub(crate) fn no_server_node() -> RestError {
+pub(crate) fn no_live_node() -> RestError {
     let text = "no node is alive; start a node, or set jobmanager.jobmaster.single.enable = false";
-    with_code(unavailable(text), Class::NoServerNode.code())
+    with_code(unavailable(text), Class::NoLiveNode.code())
 }
 
 /// Converts the failure of a planned transaction. `status_route` is the request that reveals an unknown outcome.
 pub(crate) fn of_failure(failure: Failure, status_route: &str) -> ApiError {
     match failure {
-        Failure::Refused(rejection) => rejection.into(),
+        Failure::Rejected(rejection) => rejection.into(),
         Failure::Store(error) => outcome_unknown(&error, status_route).into(),
         error @ Failure::Contended => {
             RestError::new(StatusCode::SERVICE_UNAVAILABLE, format!("{error}; try again")).into()

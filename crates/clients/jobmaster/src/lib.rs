@@ -46,7 +46,7 @@ pub use config::flink::FlinkTlsOptions;
 pub use config::limits::{CAUSE_BYTES, RELEASE_PAUSE};
 pub use config::resources::{CpuCount, ResourceConfig};
 pub use config::sandbox::{SandboxConfig, SandboxState};
-pub use config::{HostConfig, JobmasterConfig, NodeOptions};
+pub use config::{JobmasterConfig, NodeConfig, NodeOptions};
 pub use engine::process::find_program;
 pub use node::Node;
 pub use node::release::{

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::config::HostConfig;
+use crate::config::NodeConfig;
 
 /// The file in the work directory that lists the mount points of the last start.
 const REMEMBERED: &str = "mounts";
@@ -26,7 +26,7 @@ struct Expected {
 
 impl Mounts {
     /// Finds the mount points of the node's shared paths. Fails if one is not mounted.
-    pub(crate) fn of_node(config: &HostConfig) -> Result<Self, String> {
+    pub(crate) fn of_node(config: &NodeConfig) -> Result<Self, String> {
         let state = config.flink_state_dir.trim();
         let state = state.strip_prefix("file://").or(state.strip_prefix("file:")).unwrap_or(state);
         let shared = config.sandbox.read_paths.iter().chain(&config.sandbox.write_paths).map(String::as_str);

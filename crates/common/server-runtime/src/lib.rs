@@ -22,7 +22,7 @@ mod outgoing;
 pub mod overload;
 mod process;
 mod redact;
-pub mod refused;
+pub mod rejected_body;
 pub mod rounds;
 pub mod seams;
 pub mod security;

@@ -57,7 +57,7 @@ pub enum ClusterError {
     Unreadable(String, String),
     /// Flink rejected the request.
     #[error("Flink rejected the request: {text}")]
-    Refused {
+    Rejected {
         /// The HTTP status.
         status: StatusCode,
         /// The reason, as extracted by [`summarize_trace`].
@@ -223,7 +223,9 @@ impl Cluster {
     /// Cancels a job. Succeeds if the job has already ended or is unknown.
     pub async fn cancel(&self, job: &str) -> Result<(), ClusterError> {
         match self.call_any(Method::PATCH, &format!("/jobs/{job}?mode=cancel")).await {
-            Err(ClusterError::Refused { status: StatusCode::NOT_FOUND | StatusCode::CONFLICT, .. }) => Ok(()),
+            Err(ClusterError::Rejected { status: StatusCode::NOT_FOUND | StatusCode::CONFLICT, .. }) => {
+                Ok(())
+            }
             done => done.map(drop),
         }
     }
@@ -302,7 +304,7 @@ async fn parse(address: &Address, sent: Result<reqwest::Response, String>) -> Re
         StatusCode::SERVICE_UNAVAILABLE | StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT => {
             Err(silent(text))
         }
-        _ => Err(ClusterError::Refused { status, text }),
+        _ => Err(ClusterError::Rejected { status, text }),
     }
 }
 

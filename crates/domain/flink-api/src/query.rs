@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn two_values_and_broken_utf8_are_refused() {
+    fn two_values_and_broken_utf8_are_rejected() {
         assert!(Query::parse(Some("a=1&a=1")).is_ok());
         assert_eq!(Query::parse(Some("a=1&a=2")).unwrap_err().status(), 400);
         assert_eq!(Query::parse(Some("a=%ff")).unwrap_err().status(), 400);

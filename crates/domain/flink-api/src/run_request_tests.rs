@@ -1,4 +1,4 @@
-//! Tests of the run request: one meaning for query and body, leniency on Flink's route, refusals on ours.
+//! Tests of the run request: one meaning for query and body, leniency on Flink's route, rejections on ours.
 
 use super::*;
 use crate::query::Query;
@@ -60,11 +60,11 @@ fn flinks_route_ignores_what_it_does_not_know() {
 
 #[test]
 fn our_route_names_the_unknown_field_and_the_nearest_known_one() {
-    let refusal = body(Route::RunAsync, r#"{"paralelism":2}"#).unwrap_err();
-    assert_eq!(refusal.status(), 400);
-    assert_eq!(refusal.errors(), [r#"unknown field "paralelism"; did you mean "parallelism"?"#]);
-    let refusal = query(Route::RunAsync, "triggerid=T").unwrap_err();
-    assert_eq!(refusal.errors(), [r#"unknown query parameter "triggerid"; did you mean "triggerId"?"#]);
+    let rejection = body(Route::RunAsync, r#"{"paralelism":2}"#).unwrap_err();
+    assert_eq!(rejection.status(), 400);
+    assert_eq!(rejection.errors(), [r#"unknown field "paralelism"; did you mean "parallelism"?"#]);
+    let rejection = query(Route::RunAsync, "triggerid=T").unwrap_err();
+    assert_eq!(rejection.errors(), [r#"unknown query parameter "triggerid"; did you mean "triggerId"?"#]);
     for (given, wanted) in
         [("jar-id", "jarId"), ("entry_class", "entryClass"), ("restoremode", "restoreMode")]
     {
@@ -73,17 +73,17 @@ fn our_route_names_the_unknown_field_and_the_nearest_known_one() {
 }
 
 #[test]
-fn refusals_have_flinks_words_on_flinks_route_and_clear_ones_on_ours() {
+fn rejections_have_flinks_words_on_flinks_route_and_clear_ones_on_ours() {
     for bad in
         ["{\"parallelism\": ", "[]", "\"x\"", r#"{"programArgsList":"12"}"#, r#"{"restoreMode":"FOO"}"#]
     {
-        let refusal = body(Route::JarsRun, bad).unwrap_err();
-        assert_eq!(refusal.status(), 400);
-        assert!(refusal.errors()[0].ends_with("expected format JarRunRequestBody."), "{bad}: {refusal}");
+        let rejection = body(Route::JarsRun, bad).unwrap_err();
+        assert_eq!(rejection.status(), 400);
+        assert!(rejection.errors()[0].ends_with("expected format JarRunRequestBody."), "{bad}: {rejection}");
         assert!(!body(Route::RunAsync, bad).unwrap_err().errors()[0].contains("JarRunRequestBody"), "{bad}");
     }
-    let refusal = body(Route::RunAsync, r#"{"parallelism":"abc"}"#).unwrap_err();
-    assert_eq!(refusal.errors(), [r#"parallelism: expected a whole number, found "abc""#]);
+    let rejection = body(Route::RunAsync, r#"{"parallelism":"abc"}"#).unwrap_err();
+    assert_eq!(rejection.errors(), [r#"parallelism: expected a whole number, found "abc""#]);
     let both = body(Route::JarsRun, r#"{"programArgs":"a","programArgsList":["a"]}"#).unwrap_err();
     assert!(both.errors()[0].contains("Confusing request"));
 }
@@ -196,27 +196,27 @@ fn two_names_of_one_field_must_agree() {
         ("claimMode=CLAIM", "restoreMode=LEGACY"),
     ] {
         let pairs: Vec<_> = [one, other].iter().map(|pair| pair.split_once('=').unwrap()).collect();
-        let refusal = query(Route::RunAsync, &format!("{one}&{other}")).unwrap_err();
-        let names = pairs.iter().all(|(name, _)| refusal.errors()[0].contains(name));
-        assert!(names && refusal.errors()[0].contains("differ"), "{refusal}");
+        let rejection = query(Route::RunAsync, &format!("{one}&{other}")).unwrap_err();
+        let names = pairs.iter().all(|(name, _)| rejection.errors()[0].contains(name));
+        assert!(names && rejection.errors()[0].contains("differ"), "{rejection}");
         // Flink's route takes one of them, as it always did.
         query(Route::JarsRun, &format!("{one}&{other}")).unwrap();
     }
     let same = query(Route::RunAsync, "programArgs=a b&programArg=a,b").unwrap();
     assert_eq!(same.program_args, Some(vec!["a".into(), "b".into()]));
-    let refusal = body(Route::RunAsync, r#"{"programArgs":"a","program-args":"b"}"#).unwrap_err();
-    assert!(refusal.errors()[0].contains("differ"), "{refusal}");
+    let rejection = body(Route::RunAsync, r#"{"programArgs":"a","program-args":"b"}"#).unwrap_err();
+    assert!(rejection.errors()[0].contains("differ"), "{rejection}");
     for bad in ["flinkConfiguration=x", "flinkConfiguration=[]", "programArgsList=[1", "packages=[{}]"] {
-        let refusal = query(Route::RunAsync, bad).unwrap_err();
-        assert!(refusal.errors()[0].starts_with(bad.split('=').next().unwrap()), "{refusal}");
+        let rejection = query(Route::RunAsync, bad).unwrap_err();
+        assert!(rejection.errors()[0].starts_with(bad.split('=').next().unwrap()), "{rejection}");
     }
 }
 
 /// What states nothing is no difference between two requests.
 #[test]
 fn an_empty_value_is_an_absent_one() {
-    let refused = ["savepointPath", "triggerId"];
-    for name in BODY_FIELDS.iter().chain(ALIASES).filter(|name| !refused.contains(name)) {
+    let rejected = ["savepointPath", "triggerId"];
+    for name in BODY_FIELDS.iter().chain(ALIASES).filter(|name| !rejected.contains(name)) {
         let empty = match *name {
             "programArgsList" | "packages" | "classPaths" => "[]",
             "flinkConfiguration" => "{}",
@@ -242,7 +242,7 @@ fn an_empty_value_is_an_absent_one() {
 }
 
 #[test]
-fn a_wrong_parameter_is_refused_in_the_words_of_its_route() {
+fn a_wrong_parameter_is_rejected_in_the_words_of_its_route() {
     for (given, says) in [
         ("parallelism=abc", r#"parallelism: expected a whole number, found "abc""#),
         ("allowNonRestoredState=x", r#"allowNonRestoredState: expected true or false, found "x""#),

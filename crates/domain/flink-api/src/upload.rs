@@ -97,10 +97,10 @@ mod tests {
     }
 
     #[test]
-    fn everything_else_is_refused_in_flinks_words() {
+    fn everything_else_is_rejected_in_flinks_words() {
         for name in ["wrong.txt", "x.zip", "x.JAR", "", "a\n.jar", &format!("{}.jar", "n".repeat(300))] {
-            let refusal = judge(&[(Some("f"), Some(name))]).unwrap_err();
-            assert!(refusal.errors()[0].ends_with("Only Jar files are allowed."), "{name}");
+            let rejection = judge(&[(Some("f"), Some(name))]).unwrap_err();
+            assert!(rejection.errors()[0].ends_with("Only Jar files are allowed."), "{name}");
         }
         assert!(judge(&[]).unwrap_err().errors()[0].ends_with("received 0."));
         let two = [(Some("a"), Some("x.jar")), (Some("b"), Some("x.jar"))];

@@ -11,8 +11,8 @@ use kv_types::KeyValue;
 use serde::Deserialize;
 
 use crate::keys::{
-    DeploymentKey, FlinkLeaderKey, JobKey, ManifestKey, PinKey, QuotaKey, ReqKey, RunKey, ScheduleKey,
-    UnitKey,
+    DeploymentKey, FlinkLeaderKey, JobKey, ManifestKey, PackageKey, PinKey, QuotaKey, ReqKey, RunKey,
+    ScheduleKey,
 };
 use crate::kinds::{KINDS, Visibility};
 use crate::record::fields::{OWNED_BY, Owned, TEAM_PREFIX};
@@ -99,7 +99,7 @@ impl Audience {
             Visibility::ByOwner => Some(!self.hides_value(kv)),
             Visibility::WithJob => with(JobKey::PREFIX, 1),
             Visibility::WithRun => with(RunKey::PREFIX, 1),
-            Visibility::WithPackage => with(UnitKey::PREFIX, 2),
+            Visibility::WithPackage => with(PackageKey::PREFIX, 2),
             Visibility::ByRule => self.shows_by_rule(key, kv, is_shown),
             Visibility::NoUser => Some(false),
         }
@@ -111,20 +111,20 @@ impl Audience {
         kv: &KeyValue,
         is_shown: &dyn Fn(String) -> Option<bool>,
     ) -> Option<bool> {
-        if let Some(PinKey { unit, job }) = PinKey::decode(key) {
+        if let Some(PinKey { package, job }) = PinKey::decode(key) {
             // The pin of a deployment or a schedule has its name in the place of a trigger id.
             let name = Stored::<Pin>::read(kv).ok()?.value.trigger.to_string();
             let named = [DeploymentKey::new(&name).encode(), ScheduleKey::new(&name).encode()];
             let holder =
                 is_shown(JobKey { job }.encode()).or_else(|| named.into_iter().filter_map(is_shown).min());
-            return Some(holder? && is_shown(UnitKey { unit }.encode())?);
+            return Some(holder? && is_shown(PackageKey { package }.encode())?);
         }
         // A request outlives a package that has failed, and a manifest can be newer than the context.
-        let shows_package = |unit| is_shown(UnitKey { unit }.encode()).unwrap_or(true);
+        let shows_package = |package| is_shown(PackageKey { package }.encode()).unwrap_or(true);
         if ReqKey::decode(key).is_some() {
             // Anyone can guess the key of a notice, which outlives its package.
             let request = Stored::<Req>::read(kv).ok()?.value;
-            return Some(request.kind != Req::NOTICE && shows_package(request.unit));
+            return Some(request.kind != Req::NOTICE && shows_package(request.package));
         }
         if ManifestKey::decode(key).is_some() {
             let holders = Stored::<Manifest>::read(kv).ok()?.value.holders;

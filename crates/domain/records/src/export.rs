@@ -16,7 +16,7 @@ use crate::keys::{JobKey, RunKey, RunTokenKey};
 use crate::live::{self, Totals};
 use crate::record::fields::{CREATED_BY, OWNED_BY};
 use crate::record::{Job, Run, RunToken};
-use crate::refusal::{Class, Rejection};
+use crate::rejection::{Class, Rejection};
 use crate::view::{Scope, View};
 
 /// The most keys and prefixes in one selection.

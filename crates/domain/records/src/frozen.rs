@@ -10,10 +10,10 @@ use kv_client::{Stored, TypedKey as _};
 
 use crate::jobs::{self, Cancel, CancelResponse, Ending, terminate};
 use crate::keys::{FrozenKey, JobKey, JobOwnerKey};
-pub use crate::nodes::freeze::refuse_if_frozen;
+pub use crate::nodes::freeze::reject_if_frozen;
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{ExitClass, Frozen, Job, JobState, Token};
-use crate::refusal::{Class, Rejection};
+use crate::rejection::{Class, Rejection};
 use crate::view::View;
 
 /// Returns the freeze marker, if there is a readable one. Scope: every [`FrozenKey`].
@@ -40,7 +40,7 @@ pub fn unfreeze(view: &View) -> Result<Plan<()>, Rejection> {
     let markers = view.all::<FrozenKey>()?;
     if markers.is_empty() {
         // Either there is no marker, or only the newer binary that wrote it can read and delete it.
-        return refuse_if_frozen(view).map(|()| Plan::already(()));
+        return reject_if_frozen(view).map(|()| Plan::already(()));
     }
     let gone =
         |txn: TxnBuilder, (key, read): &(FrozenKey, Stored<Frozen>)| txn.if_unchanged(key, read).delete(key);

@@ -4,11 +4,12 @@
 //! the transaction that stores the credential. It needs no such guarantee: a name without a credential creates nothing.
 
 use crate::keys::{
-    DeploymentKey, JarKey, JobKey, LoginRuleKey, RunKey, ScheduleKey, SecretKey, TeamKey, TokenKey, UnitKey,
+    DeploymentKey, JarKey, JobKey, LoginRuleKey, PackageKey, RunKey, ScheduleKey, SecretKey, TeamKey,
+    TokenKey,
 };
 use crate::ownership::{Owned as _, OwnedKey};
 use crate::reader::{Reader, snapshot_and};
-use crate::refusal::{Class, Rejection};
+use crate::rejection::{Class, Rejection};
 use crate::secrets::original_name;
 use crate::teams::find;
 use crate::users::{self, FIRST_ADMIN};
@@ -69,7 +70,7 @@ async fn lasting_object<R: Reader>(reader: &R, name: &str) -> Result<Option<Stri
         owned::<DeploymentKey, R>(reader, name, |_| true).await?,
         owned::<ScheduleKey, R>(reader, name, |_| true).await?,
         owned::<JarKey, R>(reader, name, |_| true).await?,
-        owned::<UnitKey, R>(reader, name, |_| true).await?,
+        owned::<PackageKey, R>(reader, name, |_| true).await?,
     ];
     Ok(found.into_iter().flatten().next())
 }

@@ -21,7 +21,7 @@
 //! | what a job needs | `packages`, `nodes`, `quotas`, `secrets`, `tokens`, `users`, `launch`, `history`, `index`, `ownership`, `audience` |
 //! | reading and planning | `reader`, `plan`, `parsed`, `view`, `scan` |
 //! | stored forms | `keys`, `record`, with a folder for each subsystem |
-//! | values | `names`, `refusal`, `time`, `rank`, `version` |
+//! | values | `names`, `rejection`, `time`, `rank`, `version` |
 
 pub mod applications;
 pub mod audience;
@@ -57,7 +57,7 @@ pub mod quotas;
 mod rank;
 mod reader;
 pub mod record;
-pub mod refusal;
+pub mod rejection;
 pub mod rights;
 pub mod runs;
 pub mod scaling;
@@ -74,10 +74,10 @@ pub mod version;
 pub mod view;
 
 pub use invariants::{Violation, invariants, step_violations};
-pub use names::{JobId, TriggerId, UnitId};
+pub use names::{JobId, PackageId, TriggerId};
 pub use parsed::{Changes, Parsed, mod_revision};
 pub use plan::{Committed, Failure, Plan, TxnBuilder, commit, commit_from_guess, try_commit_on_guess};
 pub use reader::Reader;
-pub use refusal::{Class, Rejection};
+pub use rejection::{Class, Rejection};
 pub use reserved_keys as kinds;
 pub use view::{Scope, View};

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 
 /// The maximum length of a package or node name, in bytes.
 pub const MAX_NAME: usize = 128;
@@ -18,14 +18,14 @@ pub const LATEST: &str = "latest";
 
 /// Identifies a package, written as `NAME:VERSION`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct UnitId {
+pub struct PackageId {
     /// The package name.
     pub name: String,
     /// The package version.
     pub version: String,
 }
 
-impl UnitId {
+impl PackageId {
     /// Validates `name` and `version`, and returns the id.
     pub fn new(name: &str, version: &str) -> Result<Self, Rejection> {
         check_name(name)?;
@@ -34,13 +34,13 @@ impl UnitId {
     }
 }
 
-impl fmt::Display for UnitId {
+impl fmt::Display for PackageId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.name, self.version)
     }
 }
 
-impl FromStr for UnitId {
+impl FromStr for PackageId {
     type Err = Rejection;
     fn from_str(text: &str) -> Result<Self, Rejection> {
         let (name, version) = text
@@ -232,8 +232,8 @@ mod tests {
         for good in ["1.0.0", "1.0.0-rc.1+build.7", "v2", "2026-11-29"] {
             assert!(check_version(good).is_ok(), "{good}");
         }
-        assert_eq!("a:1".parse::<UnitId>().unwrap().to_string(), "a:1");
-        assert!("a".parse::<UnitId>().is_err());
+        assert_eq!("a:1".parse::<PackageId>().unwrap().to_string(), "a:1");
+        assert!("a".parse::<PackageId>().is_err());
     }
 
     #[test]

@@ -11,14 +11,14 @@ use kv_client::{Extra, TypedKey};
 
 use crate::audience::Audience;
 use crate::keys::{
-    DeploymentKey, FlinkJobKey, JarKey, JobKey, NameKey, PinKey, RunKey, RunTokenKey, ScheduleKey, SecretKey,
-    UnitKey, below,
+    DeploymentKey, FlinkJobKey, JarKey, JobKey, NameKey, PackageKey, PinKey, RunKey, RunTokenKey,
+    ScheduleKey, SecretKey, below,
 };
-use crate::names::{JobId, TriggerId, UnitId};
+use crate::names::{JobId, PackageId, TriggerId};
 use crate::record::UserRole;
 use crate::record::fields::{CREATED_BY, OWNED_BY};
 pub use crate::record::fields::{Owned, TEAM_PREFIX, Transferable};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::{Scope, View};
 
 /// The key of an [`Owned`] record.
@@ -47,7 +47,7 @@ owned! {
     DeploymentKey => |key| format!("deployment {}", key.name);
     ScheduleKey => |key| format!("schedule {}", key.name);
     JarKey => |key| format!("JAR {}", key.jar);
-    UnitKey => |key| format!("package {}", key.unit);
+    PackageKey => |key| format!("package {}", key.package);
     NameKey => |key| format!("the package name {}", key.lower);
 }
 
@@ -232,12 +232,12 @@ impl Actor {
         self.check(view, &FlinkJobKey::new(job))
     }
 
-    /// Checks that the actor may remove `unit` by force. Scope: [`crate::Scope::package`].
-    pub fn check_force_remove(&self, view: &View, unit: &UnitId) -> Result<(), Rejection> {
-        self.check(view, &UnitKey::new(unit))?;
-        if self.is_restricted && view.count(&below(PinKey::PREFIX, unit))? > 0 {
+    /// Checks that the actor may remove `package` by force. Scope: [`crate::Scope::package`].
+    pub fn check_force_remove(&self, view: &View, package: &PackageId) -> Result<(), Rejection> {
+        self.check(view, &PackageKey::new(package))?;
+        if self.is_restricted && view.count(&below(PinKey::PREFIX, package))? > 0 {
             return Err(Rejection::wrong_state(format!(
-                "package {unit} is in use: removing it by force requires the role admin"
+                "package {package} is in use: removing it by force requires the role admin"
             )));
         }
         Ok(())

@@ -5,25 +5,30 @@
 use kv_client::TypedKey as _;
 
 use crate::keys::{DeploymentKey, JobKey, PinKey, ScheduleKey, below};
-use crate::names::UnitId;
+use crate::names::PackageId;
 use crate::ownership::{Actor, Owned as _, describe_owner};
-use crate::record::{Pin, Schedule, Unit, UnitOrigin};
-use crate::refusal::Rejection;
+use crate::record::{Package, PackageOrigin, Pin, Schedule};
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// Fails if the package is private, unless the actor may change it or something that uses it. The owners of the two differ
 /// after a team has adopted a job, for example. Scope: the package's pins, and the records that hold them.
-pub fn check_readable(view: &View, unit: &UnitId, package: &Unit, actor: &Actor) -> Result<(), Rejection> {
-    if package.origin != UnitOrigin::Private || actor.may_change(package.owned_by()) {
+pub fn check_readable(
+    view: &View,
+    package_id: &PackageId,
+    package: &Package,
+    actor: &Actor,
+) -> Result<(), Rejection> {
+    if package.origin != PackageOrigin::Private || actor.may_change(package.owned_by()) {
         return Ok(());
     }
-    let pins = view.under::<PinKey>(&below(PinKey::PREFIX, unit)).unwrap_or_default();
+    let pins = view.under::<PinKey>(&below(PinKey::PREFIX, package_id)).unwrap_or_default();
     if pins.iter().any(|(key, pin)| may_change_holder(view, key, pin, actor)) {
         return Ok(());
     }
     let owner = package.owned_by().map_or_else(|| "a job without an owner".to_owned(), describe_owner);
     Err(Rejection::wrong_state(format!(
-        "package {unit} is private to {owner}: only users who may change its job can read or use it; \
+        "package {package_id} is private to {owner}: only users who may change its job can read or use it; \
          send your own copy of the files, or share them with metactl icp create"
     )))
 }

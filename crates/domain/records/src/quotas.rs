@@ -11,7 +11,7 @@ use crate::keys::QuotaKey;
 use crate::ownership::describe_owner;
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Caps, Job, Quota, Resources};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::tokens::check_owner_name;
 use crate::view::{Scope, View};
 

@@ -6,7 +6,7 @@ use kv_client::{Kv, Revisioned, Snapshot};
 use kv_types::{KeyRange, KeyValue, Op, OpReply, RangeReply, RangeRequest, Txn, TxnReply};
 
 use crate::plan::Failure;
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 
 /// The most records in one range read.
 pub(crate) const RECORDS_PER_READ: usize = 500;

@@ -3,14 +3,15 @@
 use serde::Serialize;
 
 use crate::keys::{
-    DeploymentKey, LoginRuleKey, LoginUserKey, QuotaKey, ScheduleKey, SecretKey, TeamKey, TokenKey, UnitKey,
+    DeploymentKey, LoginRuleKey, LoginUserKey, PackageKey, QuotaKey, ScheduleKey, SecretKey, TeamKey,
+    TokenKey,
 };
 use crate::logins::{self, provider_key, provider_mistake, rule_mistake};
 use crate::migrations::Migrated as _;
 use crate::owner_rights::OwnerRights;
 use crate::ownership::{TEAM_PREFIX, team_owner};
 use crate::record::GROUP_PREFIX;
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::teams::{Teams, member_mistake};
 use crate::view::{Scope, View};
 use crate::{secrets, tokens, users};
@@ -34,7 +35,7 @@ pub fn scope() -> Scope {
         .and_all::<QuotaKey>()
         .and_all::<DeploymentKey>()
         .and_all::<ScheduleKey>()
-        .and_all::<UnitKey>()
+        .and_all::<PackageKey>()
 }
 
 /// Lists every right that an admin can withdraw, but for sessions and certificates.
@@ -92,7 +93,7 @@ pub fn besides_tokens(view: &View) -> Result<Vec<Right>, Rejection> {
     }
     each_object(view, |object, rights| {
         for package in rights.kept_packages() {
-            add(&object, format!("uses the private package {}", package.unit), "icp remove --force");
+            add(&object, format!("uses the private package {}", package.id), "icp remove --force");
         }
         Ok(())
     })?;
@@ -224,7 +225,7 @@ pub fn warnings(view: &View) -> Result<Vec<String>, Rejection> {
         for package in rights.kept_packages() {
             let text = format!(
                 "it uses the private package {} only because it did under 0.3.0: give it another",
-                package.unit
+                package.id
             );
             add(&object, Some(text));
         }

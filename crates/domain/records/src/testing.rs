@@ -21,7 +21,7 @@ use crate::keys::JobOwnerKey;
 use crate::names::JobId;
 use crate::plan::Plan;
 use crate::record::{Job, NodeRef, Resources};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 const PERMISSION_DENIED: i32 = 7;

@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn fractions_and_zones_count_and_nonsense_is_refused() {
+    fn fractions_and_zones_count_and_nonsense_is_rejected() {
         assert_eq!(parse_rfc3339("1970-01-01t00:00:01.5z"), Some(1_500));
         assert_eq!(parse_rfc3339("1970-01-01 02:00:00.0019+02:00"), Some(1));
         assert_eq!(parse_rfc3339("1969-12-31T23:00:00-01:00"), None, "before 1970 by its own clock");

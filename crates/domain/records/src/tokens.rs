@@ -11,7 +11,7 @@ use crate::keys::{SessionKey, TokenKey};
 use crate::ownership::TEAM_PREFIX;
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Token, UserRole};
-use crate::refusal::{Class, Rejection};
+use crate::rejection::{Class, Rejection};
 use crate::users::{self, Credential};
 use crate::view::{Found, Scope, View};
 

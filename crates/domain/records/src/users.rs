@@ -7,7 +7,7 @@
 use crate::keys::LoginUserKey;
 use crate::plan::TxnBuilder;
 use crate::record::LoginUser;
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::{Scope, View};
 
 /// The user whose certificate `metactl cluster init` issues. The name is reserved without a record.

@@ -8,11 +8,11 @@ use reserved_keys::{self as kinds, Kind, Process};
 
 use crate::keys::{
     CopyKey, FrozenKey, IndexStatusKey, JobCancelKey, JobKey, JobOwnerKey, JobRepeatKey, ManifestKey,
-    NameKey, NodeDrainKey, NodeKey, PinKey, ReqKey, RunKey, RunOwnerKey, RunTokenKey, UnitKey, UseKey, below,
-    encode_segment, uses_on, versions,
+    NameKey, NodeDrainKey, NodeKey, PackageKey, PinKey, ReqKey, RunKey, RunOwnerKey, RunTokenKey, UseKey,
+    below, encode_segment, uses_on, versions,
 };
-use crate::names::{JobId, TriggerId, UnitId};
-use crate::refusal::{Class, Rejection};
+use crate::names::{JobId, PackageId, TriggerId};
+use crate::rejection::{Class, Rejection};
 
 /// The records of one kind, in key order.
 pub type Found<K> = Vec<(K, Stored<<K as TypedKey>::Value>)>;
@@ -192,47 +192,50 @@ impl Scope {
     }
 
     /// Selects one package's records, the other versions of its name, and the nodes.
-    pub fn package(unit: &UnitId) -> Self {
-        Self::nodes().and_package_records(unit)
+    pub fn package(package: &PackageId) -> Self {
+        Self::nodes().and_package_records(package)
     }
 
     /// Adds [`Self::package`] without the nodes.
-    pub(crate) fn and_package_records(self, unit: &UnitId) -> Self {
-        self.and_versions(&unit.name).and_copies(unit).and_references(unit).and_key(&NameKey::of(&unit.name))
+    pub(crate) fn and_package_records(self, package: &PackageId) -> Self {
+        self.and_versions(&package.name)
+            .and_copies(package)
+            .and_references(package)
+            .and_key(&NameKey::of(&package.name))
     }
 
     /// Selects [`Self::package`] without the other versions, which only [`crate::packages::finish`] reads. Each changed
     /// file of a job is a version, so a name can have as many as there are waiting runs.
-    pub fn version(unit: &UnitId) -> Self {
-        Self::operation(unit).and_references(unit)
+    pub fn version(package: &PackageId) -> Self {
+        Self::operation(package).and_references(package)
     }
 
     /// Selects the input of the steps of a create or a register: [`Self::version`] without the pins and the uses.
-    pub fn operation(unit: &UnitId) -> Self {
-        Self::nodes().and_version(unit)
+    pub fn operation(package: &PackageId) -> Self {
+        Self::nodes().and_version(package)
     }
 
     /// Adds a package's record, its copies and its name.
-    pub fn and_version(self, unit: &UnitId) -> Self {
-        self.and_key(&UnitKey::new(unit)).and_copies(unit).and_key(&NameKey::of(&unit.name))
+    pub fn and_version(self, package: &PackageId) -> Self {
+        self.and_key(&PackageKey::new(package)).and_copies(package).and_key(&NameKey::of(&package.name))
     }
 
     /// Adds the pins and the uses of a package.
-    pub fn and_references(self, unit: &UnitId) -> Self {
-        self.and_prefix(&below(UseKey::PREFIX, unit)).and_prefix(&below(PinKey::PREFIX, unit))
+    pub fn and_references(self, package: &PackageId) -> Self {
+        self.and_prefix(&below(UseKey::PREFIX, package)).and_prefix(&below(PinKey::PREFIX, package))
     }
 
     /// Selects every package, copy, use, pin and name, and the nodes.
     pub fn packages() -> Self {
         let mut scope = Self::nodes();
-        let prefixes = [UnitKey::PREFIX, CopyKey::PREFIX, UseKey::PREFIX, PinKey::PREFIX, NameKey::PREFIX];
+        let prefixes = [PackageKey::PREFIX, CopyKey::PREFIX, UseKey::PREFIX, PinKey::PREFIX, NameKey::PREFIX];
         scope.ranges.extend(prefixes.iter().map(|prefix| KeyRange::prefix(*prefix)));
         scope
     }
 
     /// Selects the part of [`Self::packages`] that concerns the versions of one name.
     pub fn packages_named(name: &str) -> Self {
-        let prefixes = [UnitKey::PREFIX, CopyKey::PREFIX, UseKey::PREFIX, PinKey::PREFIX];
+        let prefixes = [PackageKey::PREFIX, CopyKey::PREFIX, UseKey::PREFIX, PinKey::PREFIX];
         let with = |scope: Self, prefix| scope.and_prefix(&format!("{prefix}{}/", encode_segment(name)));
         prefixes.into_iter().fold(Self::nodes(), with)
     }
@@ -244,8 +247,8 @@ impl Scope {
     }
 
     /// Adds every node's copy of a package.
-    pub fn and_copies(mut self, unit: &UnitId) -> Self {
-        self.ranges.push(KeyRange::prefix(below(CopyKey::PREFIX, unit)));
+    pub fn and_copies(mut self, package: &PackageId) -> Self {
+        self.ranges.push(KeyRange::prefix(below(CopyKey::PREFIX, package)));
         self
     }
 
@@ -280,7 +283,7 @@ impl Scope {
     /// Selects the input of [`crate::jobs::start_attempt`]: the job and its package uses on a node.
     pub fn start(job: &JobId, packages: &[crate::record::PackageRef], node: &str) -> Self {
         packages.iter().fold(Self::default().and_job(job), |scope, package| {
-            scope.and_key(&UseKey::new(&package.unit, &node.to_owned(), &job.to_string()))
+            scope.and_key(&UseKey::new(&package.id, &node.to_owned(), &job.to_string()))
         })
     }
 
@@ -292,18 +295,18 @@ impl Scope {
 
     /// Selects what a node needs to report on its copy of a package, or to use it: its registration, the package, the
     /// copy, and the pin and the use of `job`. Unlike [`Self::package`], it does not grow with the cluster.
-    pub fn copy_on(unit: &UnitId, node: &str, job: Option<&JobId>) -> Self {
+    pub fn copy_on(package: &PackageId, node: &str, job: Option<&JobId>) -> Self {
         let node = node.to_owned();
-        let scope = Self::default().and_key(&NodeKey::new(&node)).and_key(&UnitKey::new(unit));
-        let scope = scope.and_key(&CopyKey::new(unit, &node));
+        let scope = Self::default().and_key(&NodeKey::new(&node)).and_key(&PackageKey::new(package));
+        let scope = scope.and_key(&CopyKey::new(package, &node));
         let Some(job) = job else { return scope };
-        scope.and_key(&PinKey::new(unit, job)).and_key(&UseKey::new(unit, &node, &job.to_string()))
+        scope.and_key(&PinKey::new(package, job)).and_key(&UseKey::new(package, &node, &job.to_string()))
     }
 
     /// Selects the input of [`crate::packages::dropped`]: [`Self::copy_on`], the package's pins and its uses on the node.
-    pub fn drop_on(unit: &UnitId, node: &str) -> Self {
-        let scope = Self::copy_on(unit, node, None);
-        scope.and_prefix(&below(PinKey::PREFIX, unit)).and_prefix(&uses_on(unit, node))
+    pub fn drop_on(package: &PackageId, node: &str) -> Self {
+        let scope = Self::copy_on(package, node, None);
+        scope.and_prefix(&below(PinKey::PREFIX, package)).and_prefix(&uses_on(package, node))
     }
 
     /// Adds the live nodes and the drain requests.

@@ -36,14 +36,15 @@ fn marking_ready_without_a_precondition_revives_a_removed_package() {
 
     let scenario = || {
         let world = World::default();
-        let node = world.server("n1");
+        let node = world.node("n1");
         let intent = reserve("p:1", "p", &node);
         world.must(|view| packages::reserve_package(view, &intent));
-        world.must(|view| packages::present(view, &report(&intent.unit, &intent.op, &node), PACKAGE_BYTES));
+        world
+            .must(|view| packages::present(view, &report(&intent.package, &intent.op, &node), PACKAGE_BYTES));
         // Plan the step to READY, but commit it only after the package has been removed.
-        let ready = packages::ready(&world.view(), &intent.unit, &intent.op, FIRST_EPOCH)
+        let ready = packages::ready(&world.view(), &intent.package, &intent.op, FIRST_EPOCH)
             .expect("enough nodes have a copy");
-        let removal = Remove { unit: intent.unit.clone(), op: None, reason: "by force".into() };
+        let removal = Remove { package: intent.package.clone(), op: None, reason: "by force".into() };
         world.must(|view| packages::force_remove_as(view, &removal, &records::ownership::Actor::ANONYMOUS));
         let before = world.view();
         let reply = world.kv.apply_txn(ready.txn()).expect("the transaction is valid");
@@ -67,7 +68,7 @@ fn checking_the_trigger_outside_the_transaction_creates_two_jobs() {
 
     let scenario = || {
         let world = World::default();
-        let (node, dispatcher) = (world.server("n1"), world.dispatcher("d1"));
+        let (node, dispatcher) = (world.node("n1"), world.dispatcher("d1"));
         let program = world.package("p:1", &node, "p");
         let view = world.view();
         // Two submissions with the same trigger id are planned on the same view, and then both are committed.

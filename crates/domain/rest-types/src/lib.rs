@@ -35,7 +35,9 @@ pub use flink::{FlinkClusterRow, FlinkClusters};
 pub use lists::{JobSummary, MatchingJobIds, RecordChanges, RunRow, RunSummary};
 pub use nodes::{NodePackages, NodeRow, Nodes, ReconcilerRow, Reconcilers, Unreachable};
 pub use outage::{ACCEPT_STALE_HEADER, DeclaredDead, NodeJobs, OutageReport, RunningJob, STALE_HEADER};
-pub use packages::{Checked, FileRow, Package, Packages, Pulled, Registered, Removal, Removed, RepairRow};
+pub use packages::{
+    Checked, FileRow, PackageDetails, Packages, Pulled, Registered, Removal, Removed, RepairRow,
+};
 pub use promises::{PromiseRequest, Promised};
 pub use run_request::{RunRequest, Triggered};
 pub use runs::{Cancelling, ExpiredRun, JobCreator, OutputPaths, QueueStatus, RunFacts, RunGone, RunStatus};

@@ -1,15 +1,16 @@
 //! Defines the responses of the operations on a package.
 
-use records::UnitId;
+use records::PackageId;
 use records::packages::{PackageStatus, Preview, Refs};
-use records::record::{Unit, UnitState};
+use records::record::{Package, PackageState};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 /// A package's status and its creator.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-pub struct Package {
+#[schema(as = Package)]
+pub struct PackageDetails {
     /// The package in the cluster.
     #[serde(flatten)]
     pub status: PackageStatus,
@@ -21,9 +22,9 @@ pub struct Package {
     pub team: Option<String>,
 }
 
-impl Package {
+impl PackageDetails {
     /// Adds the creator and the team of the package's record to a status.
-    pub fn of(status: PackageStatus, record: Option<&records::record::Unit>) -> Self {
+    pub fn of(status: PackageStatus, record: Option<&Package>) -> Self {
         use records::ownership::Owned as _;
         let team = record.and_then(|record| record.team()).map(str::to_owned);
         let created_by = record.and_then(|record| record.created_by()).map(str::to_owned);
@@ -35,11 +36,11 @@ impl Package {
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct Packages {
     /// The packages, ordered by name and version.
-    pub packages: Vec<Package>,
+    pub packages: Vec<PackageDetails>,
 }
 
-impl From<Vec<Package>> for Packages {
-    fn from(packages: Vec<Package>) -> Self {
+impl From<Vec<PackageDetails>> for Packages {
+    fn from(packages: Vec<PackageDetails>) -> Self {
         Self { packages }
     }
 }
@@ -113,8 +114,14 @@ pub struct Checked {
 
 impl Checked {
     /// Reports the findings for the package whose record is `found`.
-    pub fn new(unit: UnitId, found: Unit, rows: Vec<FileRow>, repair: Option<Vec<RepairRow>>) -> Self {
-        let (UnitId { name, version }, Unit { op, manifest: digest, files, bytes, .. }) = (unit, found);
+    pub fn new(
+        package: PackageId,
+        found: Package,
+        rows: Vec<FileRow>,
+        repair: Option<Vec<RepairRow>>,
+    ) -> Self {
+        let (PackageId { name, version }, Package { op, manifest: digest, files, bytes, .. }) =
+            (package, found);
         let clean = !rows.is_empty() && rows.iter().all(FileRow::is_ok);
         Self { name, version, op, digest, files, bytes, clean, rows, repair }
     }
@@ -159,8 +166,8 @@ pub struct Pulled {
 
 impl Pulled {
     /// Reports that `node` holds the package whose record is `found`.
-    pub fn new(unit: UnitId, found: Unit, node: &str) -> Self {
-        let (UnitId { name, version }, Unit { op, files, bytes, .. }) = (unit, found);
+    pub fn new(package: PackageId, found: Package, node: &str) -> Self {
+        let (PackageId { name, version }, Package { op, files, bytes, .. }) = (package, found);
         Self { name, version, op, node: node.to_owned(), status: "PRESENT".to_owned(), bytes, files }
     }
 }
@@ -183,7 +190,7 @@ pub struct Removal {
     /// The package's version.
     pub version: String,
     /// REMOVING or PURGING.
-    pub status: UnitState,
+    pub status: PackageState,
     /// The id of the operation that created the package.
     pub op: String,
     /// A readable description of each reference that the removal waits for.

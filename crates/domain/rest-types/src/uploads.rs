@@ -1,7 +1,7 @@
 //! Defines the bodies of a resumable upload: the file list, the files that are missing, and the bytes received.
 
 use package_files::Digest;
-use records::UnitId;
+use records::PackageId;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -54,7 +54,12 @@ pub struct Begun {
 
 impl Begun {
     /// Creates the response.
-    pub fn new(UnitId { name, version }: UnitId, digest: Digest, coordinator: &str, upload: Missing) -> Self {
+    pub fn new(
+        PackageId { name, version }: PackageId,
+        digest: Digest,
+        coordinator: &str,
+        upload: Missing,
+    ) -> Self {
         Self {
             name,
             version,

@@ -308,7 +308,7 @@ impl Failure {
     /// Converts the failure of a planned transaction. `check_command` shows whether it was applied.
     pub(crate) fn of_plan(failure: records::Failure, check_command: &str) -> Self {
         match failure {
-            records::Failure::Refused(rejection) => rejection.into(),
+            records::Failure::Rejected(rejection) => rejection.into(),
             records::Failure::Store(KvError::Rejected { code, message }) => {
                 Self::rejected("the store", code, message)
             }
@@ -377,13 +377,13 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_outcome_says_how_to_ask_and_a_refusal_does_not() {
+    fn an_unknown_outcome_says_how_to_ask_and_a_rejection_does_not() {
         let lost = tonic::Status::unavailable("connection reset");
         let failure = Failure::of_status("127.0.0.1:1", &lost, "get k");
         assert_eq!(failure.code, UNAVAILABLE);
         assert!(failure.to_string().ends_with("the outcome is unknown: check with metactl get k"));
-        let refused = tonic::Status::not_found("etcdserver: requested lease not found");
-        let failure = Failure::of_status("127.0.0.1:1", &refused, "get k");
+        let rejected = tonic::Status::not_found("etcdserver: requested lease not found");
+        let failure = Failure::of_status("127.0.0.1:1", &rejected, "get k");
         assert_eq!(
             (failure.code, failure.to_string().as_str()),
             (NOT_FOUND, "etcdserver: requested lease not found")
@@ -408,7 +408,7 @@ mod tests {
     #[test]
     fn the_revision_of_a_compaction_is_still_available() {
         let status =
-            etcd_api::status::refusal_to_status(&kv_types::Rejection::Compacted { compact_revision: 4 });
+            etcd_api::status::rejection_to_status(&kv_types::Rejection::Compacted { compact_revision: 4 });
         assert!(
             Failure::of_status("127.0.0.1:1", &status, "").to_string().ends_with("available revision is 4")
         );

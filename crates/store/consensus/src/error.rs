@@ -72,7 +72,7 @@ pub enum StartError {
     Identity(String),
     /// A running cluster rejected this replica.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
     /// The data directory cannot be used.
     #[error("data directory {dir}: {why}")]
     Disk {

@@ -24,7 +24,7 @@ use crate::pb::etcdserverpb::ResponseHeader;
 pub enum WireError {
     /// The request is invalid, and the store would reject it.
     #[error(transparent)]
-    Refused(#[from] Rejection),
+    Rejected(#[from] Rejection),
     /// An enum field has an unknown value.
     #[error("metastore: unknown {field} {value}")]
     UnknownEnum {

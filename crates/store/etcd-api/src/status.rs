@@ -37,7 +37,7 @@ pub const TOKEN: &str = "token";
 pub(crate) const COMPACT_REVISION_HEADER: &str = "metastore-compact-revision";
 
 /// Returns the gRPC status for a rejection.
-pub fn refusal_to_status(rejection: &Rejection) -> Status {
+pub fn rejection_to_status(rejection: &Rejection) -> Status {
     let code = match rejection {
         Rejection::EmptyKey
         | Rejection::KeyNotFound
@@ -88,7 +88,7 @@ fn auth_code(rejection: AuthRejection) -> Code {
 impl From<WireError> for Status {
     fn from(error: WireError) -> Self {
         match error {
-            WireError::Refused(rejection) => refusal_to_status(&rejection),
+            WireError::Rejected(rejection) => rejection_to_status(&rejection),
             WireError::UnknownEnum { .. } => Self::invalid_argument(error.to_string()),
             WireError::NotSupported(_) => Self::unimplemented(error.to_string()),
         }
@@ -198,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_have_etcds_codes() {
+    fn rejections_have_etcds_codes() {
         let cases = [
             (Rejection::EmptyKey, 3, "etcdserver: key is not provided"),
             (Rejection::TooManyOps, 3, "etcdserver: too many operations in txn request"),
@@ -209,7 +209,7 @@ mod tests {
             (Rejection::FutureRevision, 11, "etcdserver: mvcc: required revision is a future revision"),
         ];
         for (rejection, code, text) in cases {
-            let status = refusal_to_status(&rejection);
+            let status = rejection_to_status(&rejection);
             assert_eq!((status.code() as i32, status.message()), (code, text));
             let class = ErrorClass::Rejected { code, message: text.to_owned() };
             assert_eq!(classify(&status), class);
@@ -218,7 +218,7 @@ mod tests {
 
     #[test]
     fn the_compact_revision_travels_beside_the_text() {
-        let status = refusal_to_status(&Rejection::Compacted { compact_revision: 42 });
+        let status = rejection_to_status(&Rejection::Compacted { compact_revision: 42 });
         assert_eq!(status.code(), Code::OutOfRange);
         assert_eq!(classify(&status), ErrorClass::Compacted { compact_revision: 42 });
     }

@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_version_is_refused() {
+    fn a_newer_version_is_rejected() {
         let error = from_bytes::<Sample>(br#"{"v":2,"name":"a"}"#).unwrap_err();
         assert_eq!(error, RecordError::Newer { found: 2, supported: 1 });
         assert_eq!(from_bytes::<Sample>(br#"{"v":1,"name":"a","v":2}"#), Err(error));

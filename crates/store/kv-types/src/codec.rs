@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_flipped_bit_is_refused() {
+    fn every_flipped_bit_is_rejected() {
         let good = encode(3, &(7u64, vec![1u8, 2, 3])).unwrap();
         assert_eq!(decode::<(u64, Vec<u8>)>(3, &good).unwrap(), (7, vec![1, 2, 3]));
         for bit in 0..good.len() * 8 {
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_bomb_is_refused() {
+    fn a_length_bomb_is_rejected() {
         let mut body = vec![0xff; 8];
         body.extend_from_slice(&[0; 16]);
         assert!(decode_body::<Vec<u8>>(&body).is_err());

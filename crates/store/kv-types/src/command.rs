@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::alarm::Alarm;
 use crate::auth::{AuthChange, Identity};
 use crate::kv::{DeleteRangeReply, DeleteRangeRequest, LeaseId, PutReply, PutRequest, Revision};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::txn::{Op, Txn, TxnReply};
 
 /// One boot of one member, which assigns sequence numbers to its commands. A later boot retires the earlier one.

@@ -12,7 +12,7 @@ pub mod duration;
 pub mod event;
 pub mod kv;
 pub mod limits;
-pub mod refusal;
+pub mod rejection;
 pub mod seams;
 pub mod size;
 pub mod txn;
@@ -25,5 +25,5 @@ pub use kv::{
     DeleteRangeReply, DeleteRangeRequest, KeyRange, KeyValue, LeaseId, PutReply, PutRequest, RangeReply,
     RangeRequest, Revision, SortOrder, SortTarget,
 };
-pub use refusal::Rejection;
+pub use rejection::Rejection;
 pub use txn::{Compare, CompareResult, CompareTarget, Leaf, Op, OpReply, Txn, TxnReply};

@@ -389,7 +389,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn initial_members_are_read_or_refused_with_an_example() {
+    fn initial_members_are_read_or_rejected_with_an_example() {
         let member = initial_member("r1=[::1]:2380").unwrap();
         assert_eq!((member.name.as_str(), member.peer_addr.as_str()), ("r1", "[::1]:2380"));
         for bad in ["", "r1", "r1=", "r1=host", "=host:1", "r1=host:x", "r1=:1"] {

@@ -26,22 +26,22 @@ macro_rules! rows {
                 cached_by: [Dispatcher, Node]
             }
             /// A package in the cluster.
-            UnitKey("/icp/unit/", unit: UnitId) => record::Unit {
+            PackageKey("/icp/unit/", package: PackageId) => record::Package {
                 State, UntilDeleted, dispatcher: Write, node: Write, rest: ByPrefix, visible: ByOwner,
                 cached_by: [Dispatcher]
             }
             /// A node's copy of a package.
-            CopyKey("/icp/node/", unit: UnitId, node: String) => record::Copy {
+            CopyKey("/icp/node/", package: PackageId, node: String) => record::Copy {
                 State, UntilDeleted, dispatcher: Write, node: Write, rest: ByPrefix, visible: WithPackage,
                 cached_by: [Dispatcher]
             }
             /// A running use of a node's copy.
-            UseKey("/icp/use/", unit: UnitId, node: String, holder: String) => record::Use {
+            UseKey("/icp/use/", package: PackageId, node: String, holder: String) => record::Use {
                 State, Session, dispatcher: Write, node: Write, rest: ByPrefix, visible: WithPackage,
                 cached_by: [Dispatcher]
             }
             /// An admitted job's pin on a package, which delays the package's removal.
-            PinKey("/icp/pin/", unit: UnitId, job: JobId) => record::Pin {
+            PinKey("/icp/pin/", package: PackageId, job: JobId) => record::Pin {
                 State, UntilDeleted, dispatcher: Write, node: Write, rest: ByPrefix, visible: ByRule,
                 cached_by: [Dispatcher]
             }

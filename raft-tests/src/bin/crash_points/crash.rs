@@ -8,9 +8,9 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use records::keys::UnitKey;
+use records::keys::PackageKey;
 use records::record::PackageRef;
-use records::{Failure, JobId, UnitId};
+use records::{Failure, JobId, PackageId};
 use tokio::time::{sleep, timeout};
 
 use crate::checks::{self, FILES, TIMEOUT};
@@ -43,7 +43,7 @@ async fn run_point(world: &mut Option<World>, point: Point) -> Result<Outcome> {
     }
     let world = world.as_mut().context("the cluster was started")?;
     let index = points().iter().position(|other| *other == point).context("the point is not in the table")?;
-    let app = UnitId::new(&format!("app-{index}"), "1.0.0").map_err(|rejection| anyhow!("{rejection}"))?;
+    let app = PackageId::new(&format!("app-{index}"), "1.0.0").map_err(|rejection| anyhow!("{rejection}"))?;
     Crash { world, app, point_index: index, point }.run().await
 }
 
@@ -68,7 +68,7 @@ fn keep_logs(world: Option<&World>, point: Point) -> String {
 
 struct Crash<'a> {
     world: &'a mut World,
-    app: UnitId, // The name and version of the package under test.
+    app: PackageId, // The name and version of the package under test.
     point_index: usize,
     point: Point,
 }
@@ -170,7 +170,7 @@ impl Crash<'_> {
             RemovePinned => {
                 let op = self.package_op_id().await?.context("the package does not exist")?;
                 // No node has 1,000 slots, so the job stays pending and keeps the package pinned.
-                let mut spec = requests::spec(&PackageRef { unit: app.clone(), op }, "finish", &[]);
+                let mut spec = requests::spec(&PackageRef { id: app.clone(), op }, "finish", &[]);
                 spec.parallelism = 1000;
                 let job =
                     requests::admit(kv, &self.world.dispatcher, self.world.dispatcher_lease, &spec).await?;
@@ -184,7 +184,7 @@ impl Crash<'_> {
     /// Returns the id of the operation that created the package, if the package exists.
     async fn package_op_id(&self) -> Result<Option<String>> {
         let view = self.world.view().await?;
-        let found = view.get(&UnitKey::new(&self.app)).map_err(|rejection| anyhow!("{rejection}"))?;
+        let found = view.get(&PackageKey::new(&self.app)).map_err(|rejection| anyhow!("{rejection}"))?;
         Ok(found.map(|found| found.op.clone()))
     }
 
@@ -236,7 +236,7 @@ impl Crash<'_> {
             loop {
                 match write().await {
                     Ok(()) => return Ok(()),
-                    Err(Failure::Refused(rejection)) => return Err(anyhow!("{rejection}")),
+                    Err(Failure::Rejected(rejection)) => return Err(anyhow!("{rejection}")),
                     Err(Failure::Store(_) | Failure::Contended) => sleep(RETRY_DELAY).await, // Such as an election.
                 }
             }

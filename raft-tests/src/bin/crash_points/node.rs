@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use jobmaster::{HostConfig, Node, NodeOptions, SandboxConfig};
+use jobmaster::{Node, NodeConfig, NodeOptions, SandboxConfig};
 use kv_client::{EtcdKv, EtcdOptions};
 use server_runtime::security::SecurityOptions;
 use server_runtime::{ByteSize, Shutdown};
@@ -49,7 +49,7 @@ pub(crate) async fn run(arguments: &[String]) -> Result<()> {
         name: name.clone(),
         slots: 4,
         lease: LEASE_TTL,
-        host: HostConfig {
+        config: NodeConfig {
             security,
             sandbox: SandboxConfig { mode: "off".into(), ..SandboxConfig::default() },
             work_dir: work_dir.into(),
@@ -58,7 +58,7 @@ pub(crate) async fn run(arguments: &[String]) -> Result<()> {
             min_free: ByteSize(0),
             keep_alive: LEASE_TTL / 4,
             lease_margin: LEASE_TTL / 4,
-            ..HostConfig::default()
+            ..NodeConfig::default()
         },
         ..NodeOptions::default()
     };

@@ -1,4 +1,4 @@
-//! Simulates the *coordinator*, the node that creates a package (`unit` in the code). It reserves the name, announces
+//! Simulates the *coordinator*, the node that creates a package (`package` in the code). It reserves the name, announces
 //! the *manifest* (file list), waits until other nodes have copied the files, and marks the package READY or rolls back.
 //!
 //! The coordinator sometimes pauses between a read and its write, or crashes. Another node may then take the create
@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use records::ownership::Actor;
 use records::packages::{self, Progress, Reserve, Reserved, Targets};
-use records::record::{Manifest, ManifestFile, PackageRef, Policy, UnitOrigin};
-use records::{Scope, UnitId, View};
+use records::record::{Manifest, ManifestFile, PackageOrigin, PackageRef, Policy};
+use records::{PackageId, Scope, View};
 use tokio::time::Instant;
 
 use super::process::Session;
@@ -29,7 +29,7 @@ pub(crate) const JAR_BYTES: u64 = 3;
 #[derive(Debug, Clone)]
 pub(crate) struct CreateRequest {
     /// The package's name and version.
-    pub unit: UnitId,
+    pub package: PackageId,
     /// The operation's id.
     pub op: String,
     /// A label from which the manifest and its digest are derived.
@@ -68,9 +68,9 @@ pub(crate) async fn create(session: &Session, truth: &Truth, mut rng: WorkloadRn
     }
     let (digest, file_list) = manifest(&create.content);
     let intent = Reserve {
-        unit: create.unit.clone(),
+        package: create.package.clone(),
         op: create.op.clone(),
-        origin: UnitOrigin::Icp, // As if uploaded with `metactl icp create`.
+        origin: PackageOrigin::Icp, // As if uploaded with `metactl icp create`.
         coordinator: session.me.clone(),
         manifest: (create.content_known != ContentKnown::AfterReservation)
             .then(|| (digest.clone(), file_list.clone())),
@@ -83,18 +83,18 @@ pub(crate) async fn create(session: &Session, truth: &Truth, mut rng: WorkloadRn
         actor: Actor::ANONYMOUS,
         records_modes: false,
     };
-    let scope = Scope::package(&create.unit)
+    let scope = Scope::package(&create.package)
         .and_manifest(&digest)
         .and_request(create.request.as_deref().unwrap_or("none"));
     let reserved =
         session.execute("package reserved", &scope, |view| packages::reserve_package(view, &intent)).await;
     let Ok(Reserved::Started { .. }) = reserved else { return };
-    let package = PackageRef { unit: create.unit.clone(), op: create.op.clone() };
+    let package = PackageRef { id: create.package.clone(), op: create.op.clone() };
     truth.write_files(&session.me.node, &package, &digest); // Writes to this node's simulated disk.
     session.crash_one_in(&mut rng, 5).await;
     if create.content_known != ContentKnown::AtReservation {
         let announced = session.execute("package announced", &scope, |view| {
-            packages::announce(view, &create.unit, &create.op, FIRST_EPOCH, &digest, &file_list)
+            packages::announce(view, &create.package, &create.op, FIRST_EPOCH, &digest, &file_list)
         });
         // If another node took the create over, or a user removed the package, `drive_create` finds out.
         let _ = announced.await;
@@ -110,20 +110,20 @@ pub(crate) async fn drive_create(
     package: &PackageRef,
     epoch: u64,
 ) {
-    let PackageRef { unit, op } = package;
+    let PackageRef { id: package_id, op } = package;
     let deadline = Instant::now() + CREATE_TIMEOUT;
     loop {
         let view = session.load(package_scope(session, package).await).await;
         // A rejection means that the package is gone or belongs to another operation.
-        let Ok(progress) = packages::progress(&view, unit, op) else { return };
+        let Ok(progress) = packages::progress(&view, package_id, op) else { return };
         let reason = match progress {
             Progress::Enough => {
                 if rng.one_in(2) {
-                    truth.set_paused(unit, true); // Invites a user to remove the package, which makes `view` stale.
+                    truth.set_paused(package_id, true); // Invites a user to remove the package, which makes `view` stale.
                     tokio::time::sleep(rng.between(Duration::ZERO, MAX_PAUSE)).await;
-                    truth.set_paused(unit, false);
+                    truth.set_paused(package_id, false);
                 }
-                let plan = packages::ready(&view, unit, op, epoch);
+                let plan = packages::ready(&view, package_id, op, epoch);
                 let rejected = plan.is_err();
                 if session.commit("package ready", &view, plan).await.is_some() || rejected {
                     return;
@@ -138,7 +138,7 @@ pub(crate) async fn drive_create(
             Progress::Failed { reason, .. } => reason,
             Progress::NobodyLeft => "no target lives".to_owned(),
         };
-        let plan = packages::abort(&view, unit, op, epoch, &reason);
+        let plan = packages::abort(&view, package_id, op, epoch, &reason);
         let rejected = plan.is_err();
         if session.commit("package aborted", &view, plan).await.is_some() || rejected {
             return;
@@ -148,9 +148,9 @@ pub(crate) async fn drive_create(
 
 /// Returns the keys to read: the package's records, and the outcome stored under the create's idempotency key.
 async fn package_scope(session: &Session, package: &PackageRef) -> Scope {
-    let scope = Scope::package(&package.unit);
+    let scope = Scope::package(&package.id);
     let view: View = session.load(scope.clone()).await;
-    let record = view.get(&records::keys::UnitKey::new(&package.unit)).ok().flatten();
+    let record = view.get(&records::keys::PackageKey::new(&package.id)).ok().flatten();
     match record.and_then(|record| record.request.clone()) {
         Some(request) => scope.and_request(&request),
         None => scope,

@@ -1,5 +1,5 @@
 //! Simulates a dispatcher. It serves the API for *runs*: requests to start a job, with a *trigger* as idempotency key.
-//! It also adopts the runs of dead dispatchers, places jobs on nodes, and cleans up packages (`unit` in the code).
+//! It also adopts the runs of dead dispatchers, places jobs on nodes, and cleans up packages (`package` in the code).
 //! The product's `records` crate builds each transaction (*plan*) from a read (*view*). A view may be stale, so safety
 //! depends on the plan's preconditions. `Session::commit` tries a plan once; its first argument names a counter.
 
@@ -10,14 +10,16 @@ use kv_client::{Commit, KvError, commit};
 use kv_types::Revision;
 use records::index;
 use records::jobs::{self, Drive};
-use records::keys::{CopyKey, IndexStatusKey, RunOwnerKey, RunTokenKey, UnitKey};
+use records::keys::{CopyKey, IndexStatusKey, PackageKey, RunOwnerKey, RunTokenKey};
 use records::packages;
 use records::record::{
-    Backoff, JobSpec, NodeRef, OnLostStore, Phase, RestartStrategy, RunResult, StatedRequest, TokenEnd,
-    UnitState,
+    Backoff, JobSpec, NodeRef, OnLostStore, PackageState, Phase, RestartStrategy, RunResult, StatedRequest,
+    TokenEnd,
 };
 use records::runs::{self, Admission, Advance, Delete};
-use records::{Class, Failure, JobId, Rejection, Scope, TriggerId, UnitId, View, commit as plan_and_commit};
+use records::{
+    Class, Failure, JobId, PackageId, Rejection, Scope, TriggerId, View, commit as plan_and_commit,
+};
 use tokio::time::Instant;
 
 use super::process::Session;
@@ -117,16 +119,16 @@ impl Dispatcher {
     }
 
     async fn clean_packages(&self, view: &View, rng: &mut WorkloadRng, orphaned_since: &mut OrphanedSince) {
-        for (key, record) in view.all::<UnitKey>().unwrap_or_default() {
-            let unit = &key.unit;
-            for (copy, _) in view.under::<CopyKey>(&copies_prefix(unit)).unwrap_or_default() {
-                let plan = packages::dead_copy(view, unit, &copy.node);
+        for (key, record) in view.all::<PackageKey>().unwrap_or_default() {
+            let package = &key.package;
+            for (copy, _) in view.under::<CopyKey>(&copies_prefix(package)).unwrap_or_default() {
+                let plan = packages::dead_copy(view, package, &copy.node);
                 self.session.commit("dead copy removed", view, plan).await;
             }
             match record.state {
-                UnitState::Creating => {
+                PackageState::Creating => {
                     // `coordinator_lost` returns the plan of a rollback, or an error if the coordinator is alive.
-                    let rollback = packages::coordinator_lost(view, unit, &record.op);
+                    let rollback = packages::coordinator_lost(view, package, &record.op);
                     let since = *orphaned_since.entry(record.op.clone()).or_insert_with(Instant::now);
                     if rollback.is_err() {
                         orphaned_since.remove(&record.op);
@@ -135,25 +137,25 @@ impl Dispatcher {
                         self.session.commit("create without coordinator undone", view, rollback).await;
                     }
                 }
-                UnitState::Removing | UnitState::Purging => {
+                PackageState::Removing | PackageState::Purging => {
                     let Some(digest) = record.manifest.clone() else {
-                        let plan = packages::finish(view, unit, &record.op); // Deletes the package's record.
+                        let plan = packages::finish(view, package, &record.op); // Deletes the package's record.
                         self.session.commit("package gone", view, plan).await;
                         continue;
                     };
-                    let scope = Scope::package(unit).and_manifest(&digest);
+                    let scope = Scope::package(package).and_manifest(&digest);
                     let fresh = self.session.load(scope).await;
-                    let plan = packages::finish(&fresh, unit, &record.op);
+                    let plan = packages::finish(&fresh, package, &record.op);
                     self.session.commit("package gone", &fresh, plan).await;
                 }
-                UnitState::Ready => {}
+                PackageState::Ready => {}
             }
         }
     }
 }
 
-fn copies_prefix(unit: &UnitId) -> String {
-    records::keys::below(<CopyKey as kv_client::TypedKey>::PREFIX, unit)
+fn copies_prefix(package: &PackageId) -> String {
+    records::keys::below(<CopyKey as kv_client::TypedKey>::PREFIX, package)
 }
 
 pub(crate) struct Post {
@@ -161,7 +163,7 @@ pub(crate) struct Post {
     /// Identifies the request's content. A trigger that is reused with another fingerprint is a conflict.
     pub fingerprint: String,
     /// The package with the job's program.
-    pub program: UnitId,
+    pub program: PackageId,
 }
 
 /// `Err` holds the outcome of a request that got no response: failed or unknown.
@@ -187,7 +189,7 @@ async fn try_post(session: &Session, rng: &mut WorkloadRng, request: &Post) -> R
         Ok(Some(_)) => return Ok(RunResponse::Accepted),
         Err(rejection) => return from_rejection(rejection),
     }
-    let view = load_view(session, Scope::default().and_key(&UnitKey::new(&request.program))).await?;
+    let view = load_view(session, Scope::default().and_key(&PackageKey::new(&request.program))).await?;
     let program = match packages::ready_package(&view, &request.program) {
         Ok(program) => program,
         Err(rejection) => return from_rejection(rejection),
@@ -212,7 +214,7 @@ async fn try_post(session: &Session, rng: &mut WorkloadRng, request: &Post) -> R
     let job = JobId::from_random(rng.bits());
     let admit = Admission::new(request.trigger.clone(), stated, job, spec, session.me.clone(), session.lease);
     let scope = Scope::run(&request.trigger).and_job(&admit.job).and_nodes();
-    let scope = scope.and_key(&UnitKey::new(&request.program));
+    let scope = scope.and_key(&PackageKey::new(&request.program));
     match plan_and_commit(&*session.kv, &scope, |view| runs::admit_run(view, &admit)).await {
         Ok(committed) => {
             session.crash_one_in(rng, 12).await;
@@ -233,7 +235,7 @@ fn from_rejection(rejection: Rejection) -> RunApiResult {
     match rejection.class {
         Class::Different => Ok(RunResponse::TriggerConflict),
         Class::Deleted => Ok(RunResponse::WasDeleted),
-        Class::NotFound | Class::UnitNotReady | Class::BadRequest | Class::JobIdInUse => {
+        Class::NotFound | Class::PackageNotReady | Class::BadRequest | Class::JobIdInUse => {
             Ok(RunResponse::Rejected(rejection.text))
         }
         _ => Err(RunOutcome::Failed(rejection.text)),
@@ -242,7 +244,7 @@ fn from_rejection(rejection: Rejection) -> RunApiResult {
 
 fn from_failure(failure: Failure) -> RunApiResult {
     match failure {
-        Failure::Refused(rejection) => from_rejection(rejection),
+        Failure::Rejected(rejection) => from_rejection(rejection),
         Failure::Store(KvError::Unknown(_)) | Failure::Contended => Err(RunOutcome::Unknown),
         Failure::Store(error) => Err(RunOutcome::Failed(error.to_string())),
     }
@@ -287,7 +289,7 @@ async fn try_delete(session: &Session, trigger: &TriggerId) -> RunApiResult {
     let scope = Scope::run(trigger).and_job(&job);
     let deleted = match plan_and_commit(&*session.kv, &scope, |view| runs::delete(view, &request)).await {
         Ok(committed) => committed.result,
-        Err(Failure::Refused(rejection)) if rejection.class == Class::NotFound => {
+        Err(Failure::Rejected(rejection)) if rejection.class == Class::NotFound => {
             return Ok(RunResponse::NotFound);
         }
         Err(failure) => return from_failure(failure),

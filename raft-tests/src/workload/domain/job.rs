@@ -208,7 +208,7 @@ async fn use_packages(
     for package in record.packages().cloned().collect::<Vec<_>>() {
         fetch(node, rng, job, &package).await?;
         let request = BeginUse {
-            unit: package.unit.clone(),
+            package: package.id.clone(),
             op: package.op.clone(),
             me: session.me.clone(),
             lease: session.lease,
@@ -218,7 +218,7 @@ async fn use_packages(
             attempt: 1,
             now_ms: 0,
         };
-        let scope = Scope::package(&package.unit).and_key(&JobOwnerKey::new(job));
+        let scope = Scope::package(&package.id).and_key(&JobOwnerKey::new(job));
         let begun = session.execute("use begun", &scope, |view| packages::begin_use(view, &request)).await;
         begun.map_err(|_| Abort::Release)?;
     }
@@ -228,17 +228,17 @@ async fn use_packages(
 async fn fetch(node: &Node, rng: &mut WorkloadRng, job: &JobId, package: &PackageRef) -> Result<(), Abort> {
     let session = &node.session;
     let report = CopyReport {
-        unit: package.unit.clone(),
+        package: package.id.clone(),
         op: package.op.clone(),
         me: session.me.clone(),
         for_job: Some(job.clone()),
     };
-    let scope = Scope::package(&package.unit);
+    let scope = Scope::package(&package.id);
     if node.truth.disk_digest(&session.me.node, package).is_none() {
         let fetching = session.execute("copy fetching", &scope, |view| packages::fetching(view, &report, 0));
         fetching.await.map_err(|_| Abort::EndJob(JobState::Failed))?;
         tokio::time::sleep(rng.between(FETCH_TIME.0, FETCH_TIME.1)).await;
-        let holders = node.truth.holders(&package.unit, &package.op);
+        let holders = node.truth.holders(&package.id, &package.op);
         let Some((_, digest)) = rng.pick(&holders) else { return Err(Abort::Release) };
         node.truth.write_files(&session.me.node, package, digest);
     }

@@ -1,4 +1,4 @@
-//! Simulates a node, a process that runs jobs. It stores copies of packages (`unit` in the code), and claims and runs the
+//! Simulates a node, a process that runs jobs. It stores copies of packages (`package` in the code), and claims and runs the
 //! jobs that are placed on it. It reports a violation if it deletes a package that one of its jobs is using.
 //!
 //! A *create* adds a package. It has a unique operation id (`op`), and one node, its *coordinator*, drives it. The *target*
@@ -16,10 +16,10 @@ use kv_client::{Stored, TypedKey};
 use kv_types::Revision;
 use parking_lot::Mutex;
 use records::jobs;
-use records::keys::{CopyKey, JobOwnerKey, PinKey, UnitKey, below};
+use records::keys::{CopyKey, JobOwnerKey, PackageKey, PinKey, below};
 use records::packages::{self, CopyReport};
-use records::record::{CopyState, PackageRef, Resources, Unit, UnitOrigin, UnitState};
-use records::{JobId, Scope, UnitId, View};
+use records::record::{CopyState, Package, PackageOrigin, PackageRef, PackageState, Resources};
+use records::{JobId, PackageId, Scope, View};
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 
 use super::coordinator::{self, CreateRequest, JAR_BYTES};
@@ -217,18 +217,18 @@ impl Node {
         loop {
             tokio::time::sleep(rng.between(PACKAGE_INTERVAL / 2, PACKAGE_INTERVAL * 3 / 2)).await;
             let view = self.session.load(Scope::packages()).await;
-            for (key, unit) in view.all::<UnitKey>().unwrap_or_default() {
-                match unit.state {
+            for (key, package) in view.all::<PackageKey>().unwrap_or_default() {
+                match package.state {
                     // A *register* is a create from files that are already on the targets.
-                    UnitState::Creating if unit.origin == UnitOrigin::Register => {
-                        register::run_target(&self.session, &self.truth, &view, &key.unit, &unit).await;
+                    PackageState::Creating if package.origin == PackageOrigin::Register => {
+                        register::run_target(&self.session, &self.truth, &view, &key.package, &package).await;
                     }
-                    UnitState::Creating | UnitState::Ready => {
-                        self.ensure_copy(&view, &mut rng, &key.unit, &unit).await;
-                        self.take_over(&view, &mut rng, &key.unit, &unit).await;
+                    PackageState::Creating | PackageState::Ready => {
+                        self.ensure_copy(&view, &mut rng, &key.package, &package).await;
+                        self.take_over(&view, &mut rng, &key.package, &package).await;
                     }
-                    UnitState::Removing | UnitState::Purging => {
-                        self.drop_copy(&view, &mut rng, &key.unit, &unit).await;
+                    PackageState::Removing | PackageState::Purging => {
+                        self.drop_copy(&view, &mut rng, &key.package, &package).await;
                     }
                 }
             }
@@ -237,63 +237,78 @@ impl Node {
         }
     }
 
-    fn copy_report(&self, unit: &UnitId, op: &str) -> CopyReport {
-        CopyReport { unit: unit.clone(), op: op.to_owned(), me: self.session.me.clone(), for_job: None }
+    fn copy_report(&self, package: &PackageId, op: &str) -> CopyReport {
+        CopyReport { package: package.clone(), op: op.to_owned(), me: self.session.me.clone(), for_job: None }
     }
 
-    async fn ensure_copy(&self, view: &View, rng: &mut WorkloadRng, unit: &UnitId, record: &Stored<Unit>) {
+    async fn ensure_copy(
+        &self,
+        view: &View,
+        rng: &mut WorkloadRng,
+        package_id: &PackageId,
+        record: &Stored<Package>,
+    ) {
         let me = &self.session.me;
         let is_target = record.targets.contains(&me.node);
-        let is_present = view.get(&CopyKey::new(unit, &me.node)).ok().flatten().is_some_and(|copy| {
+        let is_present = view.get(&CopyKey::new(package_id, &me.node)).ok().flatten().is_some_and(|copy| {
             copy.op == record.op && copy.state == CopyState::Present && copy.incarnation == me.incarnation
         });
         if !is_target || is_present || record.manifest.is_none() || record.uploading {
             return;
         }
-        let package = PackageRef { unit: unit.clone(), op: record.op.clone() };
-        let report = self.copy_report(unit, &record.op);
+        let package = PackageRef { id: package_id.clone(), op: record.op.clone() };
+        let report = self.copy_report(package_id, &record.op);
         if self.truth.disk_digest(&me.node, &package).is_none() {
             let fetching = packages::fetching(view, &report, 0); // 0 bytes so far.
             if self.session.commit("copy fetching", view, fetching).await.is_none() {
                 return;
             }
             tokio::time::sleep(rng.between(job::FETCH_TIME.0, job::FETCH_TIME.1)).await;
-            let holders = self.truth.holders(unit, &record.op); // The nodes that can serve the files.
+            let holders = self.truth.holders(package_id, &record.op); // The nodes that can serve the files.
             let fails = rng.one_in(8);
             let Some((_, digest)) = rng.pick(&holders).filter(|_| !fails) else {
                 let plan = |view: &View| packages::failed(view, &report, "no source");
                 // A rejection means that the package is being removed, or that this incarnation has ended.
-                let _ = self.session.execute("copy failed", &Scope::package(unit), plan).await;
+                let _ = self.session.execute("copy failed", &Scope::package(package_id), plan).await;
                 return;
             };
             self.truth.write_files(&me.node, &package, digest);
         }
-        let scope = Scope::package(unit);
+        let scope = Scope::package(package_id);
         let plan = |view: &View| packages::present(view, &report, JAR_BYTES);
         // A rejection means that the package is being removed, or that this incarnation has ended.
         let _ = self.session.execute("copy present", &scope, plan).await;
     }
 
     /// Takes over a create whose coordinator has died. Skips one in four polls, so that others can act first.
-    async fn take_over(&self, view: &View, rng: &mut WorkloadRng, unit: &UnitId, record: &Stored<Unit>) {
-        let package = PackageRef { unit: unit.clone(), op: record.op.clone() };
-        if record.state != UnitState::Creating || record.coordinator == self.session.me || rng.one_in(4) {
+    async fn take_over(
+        &self,
+        view: &View,
+        rng: &mut WorkloadRng,
+        package_id: &PackageId,
+        record: &Stored<Package>,
+    ) {
+        let package = PackageRef { id: package_id.clone(), op: record.op.clone() };
+        if record.state != PackageState::Creating || record.coordinator == self.session.me || rng.one_in(4) {
             return;
         }
         // If no live node has a copy, the client sometimes repeats its request here and sends the files again.
         let content = record.manifest.as_deref().and_then(|digest| digest.strip_prefix("digest-"));
-        let is_stalled = packages::stalled(view, unit).is_ok_and(|record| record.is_some());
+        let is_stalled = packages::stalled(view, package_id).is_ok_and(|record| record.is_some());
         let resent = content.filter(|_| is_stalled && rng.one_in(4)).map(coordinator::manifest);
         let (counter, plan) = match resent {
-            Some(_) => ("create resumed", packages::resume(view, unit, &record.op, &self.session.me)),
-            None => ("create taken over", packages::take_over(view, unit, &record.op, &self.session.me)),
+            Some(_) => ("create resumed", packages::resume(view, package_id, &record.op, &self.session.me)),
+            None => {
+                ("create taken over", packages::take_over(view, package_id, &record.op, &self.session.me))
+            }
         };
         let Some(epoch) = self.session.commit(counter, view, plan).await else { return };
         self.memory.lock().coordinating.insert(record.op.clone());
         if let Some((digest, manifest)) = resent {
             self.truth.write_files(&self.session.me.node, &package, &digest);
-            let scope = Scope::package(unit).and_manifest(&digest);
-            let plan = |view: &View| packages::announce(view, unit, &record.op, epoch, &digest, &manifest);
+            let scope = Scope::package(package_id).and_manifest(&digest);
+            let plan =
+                |view: &View| packages::announce(view, package_id, &record.op, epoch, &digest, &manifest);
             // A rejection means that the create was removed or taken over, which the next step finds out.
             let _ = self.session.execute("package announced", &scope, plan).await;
         }
@@ -301,11 +316,17 @@ impl Node {
         self.memory.lock().coordinating.remove(&record.op);
     }
 
-    async fn drop_copy(&self, view: &View, rng: &mut WorkloadRng, unit: &UnitId, record: &Stored<Unit>) {
-        let package = PackageRef { unit: unit.clone(), op: record.op.clone() };
-        let forced = record.state == UnitState::Purging;
+    async fn drop_copy(
+        &self,
+        view: &View,
+        rng: &mut WorkloadRng,
+        package_id: &PackageId,
+        record: &Stored<Package>,
+    ) {
+        let package = PackageRef { id: package_id.clone(), op: record.op.clone() };
+        let forced = record.state == PackageState::Purging;
         let job_count = self.jobs_using(&package, forced);
-        let report = self.copy_report(unit, &record.op);
+        let report = self.copy_report(package_id, &record.op);
         if job_count > 0 && forced {
             return; // `jobs_using` has marked the jobs to be killed. Wait until they have ended.
         }
@@ -316,8 +337,8 @@ impl Node {
             return;
         }
         // A *pin* marks a package that a job needs. Keep pinned files, and record the copy for that job.
-        let pins = view.under::<PinKey>(&below(PinKey::PREFIX, unit)).unwrap_or_default();
-        let copy = view.get(&CopyKey::new(unit, &self.session.me.node)).ok().flatten();
+        let pins = view.under::<PinKey>(&below(PinKey::PREFIX, package_id)).unwrap_or_default();
+        let copy = view.get(&CopyKey::new(package_id, &self.session.me.node)).ok().flatten();
         let is_on_disk = self.truth.disk_digest(&self.session.me.node, &package).is_some();
         if let Some((pin, _)) = pins.first().filter(|_| is_on_disk && copy.is_none() && !forced) {
             let keep = CopyReport { for_job: Some(pin.job.clone()), ..report };
@@ -346,11 +367,11 @@ impl Node {
     /// Rolls back the creates that this incarnation coordinates but no task is driving.
     async fn roll_back_stranded(&self, view: &View) {
         let coordinating = self.memory.lock().coordinating.clone();
-        for (key, unit) in view.all::<UnitKey>().unwrap_or_default() {
-            if !packages::is_stranded(&unit, &self.session.me, |op| coordinating.contains(op)) {
+        for (key, package) in view.all::<PackageKey>().unwrap_or_default() {
+            if !packages::is_stranded(&package, &self.session.me, |op| coordinating.contains(op)) {
                 continue;
             }
-            let plan = packages::abort(view, &key.unit, &unit.op, unit.epoch, "nobody carries it");
+            let plan = packages::abort(view, &key.package, &package.op, package.epoch, "nobody carries it");
             self.session.commit("stranded create undone", view, plan).await;
         }
     }
@@ -362,8 +383,8 @@ impl Node {
         let on_disk = self.truth.packages_on(&self.session.me.node);
         let view = self.session.load(Scope::packages()).await;
         for package in on_disk {
-            let record = view.get(&UnitKey::new(&package.unit)).ok().flatten();
-            let is_current = record.is_some_and(|unit| unit.op == package.op);
+            let record = view.get(&PackageKey::new(&package.id)).ok().flatten();
+            let is_current = record.is_some_and(|package_record| package_record.op == package.op);
             if !is_current && !coordinating.contains(&package.op) && self.jobs_using(&package, false) == 0 {
                 self.truth.delete_files(&self.session.me.node, &package);
             }

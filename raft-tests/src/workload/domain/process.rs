@@ -112,7 +112,7 @@ impl Process {
                     client.count("process registered");
                     return (Session::new(client, committed.result, lease.id), sent_at + lease.ttl);
                 }
-                Err(Failure::Refused(_)) => client.count("process waits for its predecessor"),
+                Err(Failure::Rejected(_)) => client.count("process waits for its predecessor"),
                 Err(_) => {}
             }
             // The registration may have committed despite the error. Revoking the lease removes it.
@@ -285,7 +285,7 @@ impl Session {
                     }
                     return Ok(committed.result);
                 }
-                Err(Failure::Refused(rejection)) => return Err(rejection),
+                Err(Failure::Rejected(rejection)) => return Err(rejection),
                 Err(Failure::Store(_) | Failure::Contended) => tokio::time::sleep(BACKOFF).await,
             }
         }

@@ -1,4 +1,4 @@
-//! Simulates the registration of a package (`unit`) from files that a user has already put on the *target* nodes.
+//! Simulates the registration of a package (`package`) from files that a user has already put on the *target* nodes.
 //! The coordinator reserves the package's name, and each target reports the digest of its files. If the digests differ,
 //! the coordinator aborts. Otherwise it announces the digest, and each target *adopts* its files as its copy.
 //! `truth` holds the simulated disks, `op` is this operation's id, and strings such as "register reserved" name counters.
@@ -9,8 +9,8 @@ use kv_client::Stored;
 use records::keys::CopyKey;
 use records::ownership::Actor;
 use records::packages::{self, CopyReport, Inspections, Reserve, Reserved};
-use records::record::{CopyState, PackageRef, Policy, Unit, UnitOrigin};
-use records::{Scope, UnitId, View};
+use records::record::{CopyState, Package, PackageOrigin, PackageRef, Policy};
+use records::{PackageId, Scope, View};
 use tokio::time::Instant;
 
 use super::coordinator::{
@@ -23,9 +23,9 @@ use crate::workload::env::WorkloadRng;
 /// Runs the coordinator. `FIRST_EPOCH` is its fencing token, which a takeover by another node makes stale.
 pub(crate) async fn register(session: &Session, truth: &Truth, mut rng: WorkloadRng, create: CreateRequest) {
     let intent = Reserve {
-        unit: create.unit.clone(),
+        package: create.package.clone(),
         op: create.op.clone(),
-        origin: UnitOrigin::Register,
+        origin: PackageOrigin::Register,
         coordinator: session.me.clone(),
         manifest: None,
         uploading: false,
@@ -37,17 +37,18 @@ pub(crate) async fn register(session: &Session, truth: &Truth, mut rng: Workload
         actor: Actor::ANONYMOUS,
         records_modes: false,
     };
-    let scope = Scope::package(&create.unit);
+    let scope = Scope::package(&create.package);
     let reserved =
         session.execute("register reserved", &scope, |view| packages::reserve_package(view, &intent)).await;
     let Ok(Reserved::Started { .. }) = reserved else { return };
     session.crash_one_in(&mut rng, 5).await;
-    let package = PackageRef { unit: create.unit, op: create.op };
-    let PackageRef { unit, op } = &package;
+    let package = PackageRef { id: create.package, op: create.op };
+    let PackageRef { id: package_id, op } = &package;
     let Some(inspections) = await_inspections(session, &package).await else { return };
     let Some(digest) = agreed_digest(&inspections) else {
-        let plan =
-            |view: &View| packages::abort(view, unit, op, FIRST_EPOCH, "the nodes hold different files");
+        let plan = |view: &View| {
+            packages::abort(view, package_id, op, FIRST_EPOCH, "the nodes hold different files")
+        };
         // If the abort is rejected, another process has already ended the operation.
         let _ = session.execute("register aborted", &scope, plan).await;
         return;
@@ -55,7 +56,7 @@ pub(crate) async fn register(session: &Session, truth: &Truth, mut rng: Workload
     let (digest, files) = manifest(digest.trim_start_matches("digest-"));
     let scope = scope.and_manifest(&digest);
     let announced = session.execute("register announced", &scope, |view| {
-        packages::announce(view, unit, op, FIRST_EPOCH, &digest, &files)
+        packages::announce(view, package_id, op, FIRST_EPOCH, &digest, &files)
     });
     let _ = announced.await; // `drive_create` notices a takeover, or the removal of the package.
     session.crash_one_in(&mut rng, 5).await;
@@ -67,8 +68,8 @@ pub(crate) async fn register(session: &Session, truth: &Truth, mut rng: Workload
 async fn await_inspections(session: &Session, package: &PackageRef) -> Option<Inspections> {
     let deadline = Instant::now() + CREATE_TIMEOUT;
     loop {
-        let view = session.load(Scope::package(&package.unit)).await;
-        let inspections = packages::inspections(&view, &package.unit, &package.op).ok()?;
+        let view = session.load(Scope::package(&package.id)).await;
+        let inspections = packages::inspections(&view, &package.id, &package.op).ok()?;
         if inspections.waiting.is_empty() || Instant::now() >= deadline {
             return Some(inspections);
         }
@@ -88,18 +89,22 @@ pub(crate) async fn run_target(
     session: &Session,
     truth: &Truth,
     view: &View,
-    unit: &UnitId,
-    stored: &Stored<Unit>,
+    package_id: &PackageId,
+    stored: &Stored<Package>,
 ) {
     let node = &session.me.node;
-    let copy = view.get(&CopyKey::new(unit, node)).ok().flatten();
+    let copy = view.get(&CopyKey::new(package_id, node)).ok().flatten();
     let copy = copy.filter(|copy| copy.op == stored.op && copy.incarnation == session.me.incarnation);
     if !stored.targets.contains(node) || copy.as_ref().is_some_and(|copy| copy.state != CopyState::Fetching) {
         return;
     }
-    let report =
-        CopyReport { unit: unit.clone(), op: stored.op.clone(), me: session.me.clone(), for_job: None };
-    let Some(digest) = truth.preinstalled_digest(node, unit) else {
+    let report = CopyReport {
+        package: package_id.clone(),
+        op: stored.op.clone(),
+        me: session.me.clone(),
+        for_job: None,
+    };
+    let Some(digest) = truth.preinstalled_digest(node, package_id) else {
         session.commit("register found nothing", view, packages::failed(view, &report, "MISSING")).await;
         return;
     };
@@ -110,7 +115,7 @@ pub(crate) async fn run_target(
             session.commit("register inspected", view, plan).await;
         }
         (Some(_), Some(announced)) if *announced == digest => {
-            let package = PackageRef { unit: unit.clone(), op: stored.op.clone() };
+            let package = PackageRef { id: package_id.clone(), op: stored.op.clone() };
             truth.write_files(node, &package, &digest); // The files must be on disk before the record.
             let plan = packages::adopted(view, &report, &digest, JAR_BYTES);
             session.commit("register adopted", view, plan).await;

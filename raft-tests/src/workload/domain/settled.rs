@@ -2,12 +2,12 @@
 
 use kv_client::TypedKey;
 use records::View;
-use records::keys::{JobCancelKey, JobKey, JobOwnerKey, PinKey, RunKey, RunOwnerKey, UnitKey, UseKey};
-use records::record::{Phase, UnitState};
+use records::keys::{JobCancelKey, JobKey, JobOwnerKey, PackageKey, PinKey, RunKey, RunOwnerKey, UseKey};
+use records::record::{PackageState, Phase};
 
 const READABLE: &str = "the view covers all records, and they decode";
 
-/// Describes each unfinished run (request to start a job), job and package (`unit`), and each key that should have
+/// Describes each unfinished run (request to start a job), job and package (`package`), and each key that should have
 /// been deleted with them. `view` must cover all records.
 pub fn unsettled(view: &View) -> Vec<String> {
     let mut unfinished = Vec::new();
@@ -21,9 +21,9 @@ pub fn unsettled(view: &View) -> Vec<String> {
             unfinished.push(format!("{} is {}", key.encode(), job.state.as_str()));
         }
     }
-    for (key, unit) in view.all::<UnitKey>().expect(READABLE) {
-        if unit.state != UnitState::Ready {
-            unfinished.push(format!("{} is {:?}", key.encode(), unit.state));
+    for (key, package) in view.all::<PackageKey>().expect(READABLE) {
+        if package.state != PackageState::Ready {
+            unfinished.push(format!("{} is {:?}", key.encode(), package.state));
         }
     }
     add_leftover_keys::<PinKey>(view, &mut unfinished); // A job's right to start on a package.

@@ -1,11 +1,11 @@
 //! Holds the simulated world outside the store: the nodes' disks, the reachable processes, and observed violations.
-//! A `UnitId` is a package's name and version. A `PackageRef` adds `op`, the id of the operation that created it.
+//! A `PackageId` is a package's name and version. A `PackageRef` adds `op`, the id of the operation that created it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use records::UnitId;
+use records::PackageId;
 use records::record::{NodeRef, PackageRef};
 use tokio::sync::{mpsc, watch};
 
@@ -25,11 +25,11 @@ pub struct Truth(Arc<Mutex<State>>);
 struct State {
     /// The digest of each package on each node.
     disks: BTreeMap<DiskKey, String>,
-    preinstalled: BTreeMap<(String, UnitId), String>,
+    preinstalled: BTreeMap<(String, PackageId), String>,
     dispatchers: BTreeMap<String, DispatcherHandle>,
     /// The inbox of each live node, by name. A node is the *coordinator* of the packages that it is asked to create.
     coordinators: BTreeMap<String, mpsc::UnboundedSender<CreateRequest>>,
-    paused: BTreeSet<UnitId>, // Packages whose coordinator is paused.
+    paused: BTreeSet<PackageId>, // Packages whose coordinator is paused.
     findings: Vec<String>,
 }
 
@@ -63,19 +63,19 @@ impl Truth {
         self.0.lock().disks.insert((node.to_owned(), package.clone()), digest.to_owned());
     }
 
-    /// The digest of the files that a user has put on a node in advance, to register them as the package `unit`.
-    pub(crate) fn preinstalled_digest(&self, node: &str, unit: &UnitId) -> Option<String> {
-        self.0.lock().preinstalled.get(&(node.to_owned(), unit.clone())).cloned()
+    /// The digest of the files that a user has put on a node in advance, to register them as the package `package`.
+    pub(crate) fn preinstalled_digest(&self, node: &str, package: &PackageId) -> Option<String> {
+        self.0.lock().preinstalled.get(&(node.to_owned(), package.clone())).cloned()
     }
 
     /// Preinstalls files on every live node. If `first_override` is `Some(Some(other))`, the first node gets files with
     /// the digest `other`. If it is `Some(None)`, the first node gets no files.
-    pub(crate) fn preinstall(&self, unit: &UnitId, digest: &str, first_override: Option<Option<&str>>) {
+    pub(crate) fn preinstall(&self, package: &PackageId, digest: &str, first_override: Option<Option<&str>>) {
         let mut state = self.0.lock();
         let nodes: Vec<String> = state.coordinators.keys().cloned().collect();
         for (index, node) in nodes.into_iter().enumerate() {
             let content = if index == 0 { first_override.unwrap_or(Some(digest)) } else { Some(digest) };
-            let key = (node, unit.clone());
+            let key = (node, package.clone());
             match content {
                 Some(content) => state.preinstalled.insert(key, content.to_owned()),
                 None => state.preinstalled.remove(&key),
@@ -95,9 +95,10 @@ impl Truth {
     }
 
     /// Returns the name and digest for each node that has the files that the operation `op` created.
-    pub fn holders(&self, unit: &UnitId, op: &str) -> Vec<(String, String)> {
+    pub fn holders(&self, package_id: &PackageId, op: &str) -> Vec<(String, String)> {
         let state = self.0.lock();
-        let held = state.disks.iter().filter(|((_, package), _)| package.unit == *unit && package.op == op);
+        let held =
+            state.disks.iter().filter(|((_, package), _)| package.id == *package_id && package.op == op);
         held.map(|((node, _), digest)| (node.clone(), digest.clone())).collect()
     }
 
@@ -114,17 +115,17 @@ impl Truth {
     }
 
     /// Records whether a package's coordinator, the node that creates it, is paused between its read and its write.
-    pub(crate) fn set_paused(&self, unit: &UnitId, paused: bool) {
+    pub(crate) fn set_paused(&self, package: &PackageId, paused: bool) {
         let packages = &mut self.0.lock().paused;
         if paused {
-            packages.insert(unit.clone())
+            packages.insert(package.clone())
         } else {
-            packages.remove(unit)
+            packages.remove(package)
         };
     }
 
     /// Returns a package whose coordinator is paused, so that a removal can race with the pending write.
-    pub(crate) fn paused_package(&self) -> Option<UnitId> {
+    pub(crate) fn paused_package(&self) -> Option<PackageId> {
         self.0.lock().paused.first().cloned()
     }
 

@@ -1,16 +1,16 @@
 //! Simulates the job scheduler's users. A [`RunUser`] submits, reads and deletes *runs* (requests to start a job),
-//! cancels jobs, and drains nodes. [`deploy`] creates and removes packages (`unit` in the code). [`inspect`] records
+//! cancels jobs, and drains nodes. [`deploy`] creates and removes packages (`package` in the code). [`inspect`] records
 //! the packages' state and files for the checkers. A `View` is a snapshot of the scheduler's records in the store.
 
 use std::time::Duration;
 
 use kv_client::TypedKey;
 use records::jobs;
-use records::keys::{CopyKey, JobOwnerKey, NodeDrainKey, NodeKey, UnitKey};
+use records::keys::{CopyKey, JobOwnerKey, NodeDrainKey, NodeKey, PackageKey};
 use records::nodes;
 use records::packages::{self, Remove, Targets};
-use records::record::{CopyState, NodeRef, PackageRef, Policy, UnitState};
-use records::{Scope, TriggerId, UnitId, View};
+use records::record::{CopyState, NodeRef, PackageRef, PackageState, Policy};
+use records::{PackageId, Scope, TriggerId, View};
 
 use super::coordinator::ContentKnown::{AfterReservation, AtReservation, ManifestFirst, Preinstalled};
 use super::coordinator::CreateRequest;
@@ -25,9 +25,9 @@ const PACKAGES: [(&str, &str); 3] = [("app", "1"), ("app", "2"), ("lib", "1")];
 /// Users pick among this many of the newest triggers. A *trigger* is a run's idempotency key.
 const RECENT_TRIGGERS: usize = 5;
 
-fn package_id(index: usize) -> UnitId {
+fn package_id(index: usize) -> PackageId {
     let (name, version) = PACKAGES[index % PACKAGES.len()];
-    UnitId::new(name, version).expect("a valid name and version")
+    PackageId::new(name, version).expect("a valid name and version")
 }
 
 /// A session for committing transactions. Its incarnation and lease are 0, because a user does not register as a node.
@@ -219,24 +219,24 @@ pub(crate) async fn deploy(mut client: Client, truth: Truth, pause: Duration) {
                 return env.reached(Stage::Over).await;
             }
             let Ok(view) = View::load(&*client.kv, Scope::packages()).await else { continue };
-            let missing = (0..PACKAGES.len()).map(package_id).find(|unit| is_missing(&view, unit));
+            let missing = (0..PACKAGES.len()).map(package_id).find(|package| is_missing(&view, package));
             let random_package = package_id(client.rng.below(PACKAGES.len()));
-            let unit = missing.filter(|_| client.rng.one_in(2)).unwrap_or(random_package);
+            let package = missing.filter(|_| client.rng.one_in(2)).unwrap_or(random_package);
             // Remove a package by force while the node that creates it is paused, so that its write of READY is stale.
             if let Some(paused) = truth.paused_package().filter(|_| client.rng.one_in(2)) {
                 remove(&client, &view, paused, true).await;
                 continue;
             }
-            match view.get(&UnitKey::new(&unit)).ok().flatten().map(|record| record.state) {
-                None => create(&mut client, &truth, unit),
-                Some(UnitState::Creating) if client.rng.one_in(8) => {
-                    remove(&client, &view, unit, true).await;
+            match view.get(&PackageKey::new(&package)).ok().flatten().map(|record| record.state) {
+                None => create(&mut client, &truth, package),
+                Some(PackageState::Creating) if client.rng.one_in(8) => {
+                    remove(&client, &view, package, true).await;
                 }
-                Some(UnitState::Ready) if client.rng.one_in(16) => {
+                Some(PackageState::Ready) if client.rng.one_in(16) => {
                     let forced = client.rng.one_in(3);
-                    remove(&client, &view, unit, forced).await;
+                    remove(&client, &view, package, forced).await;
                 }
-                Some(UnitState::Ready) if client.rng.one_in(8) => create(&mut client, &truth, unit),
+                Some(PackageState::Ready) if client.rng.one_in(8) => create(&mut client, &truth, package),
                 _ => {}
             }
         }
@@ -244,11 +244,11 @@ pub(crate) async fn deploy(mut client: Client, truth: Truth, pause: Duration) {
     .await;
 }
 
-fn is_missing(view: &View, unit: &UnitId) -> bool {
-    matches!(view.get(&UnitKey::new(unit)), Ok(None))
+fn is_missing(view: &View, package: &PackageId) -> bool {
+    matches!(view.get(&PackageKey::new(package)), Ok(None))
 }
 
-fn create(client: &mut Client, truth: &Truth, unit: UnitId) {
+fn create(client: &mut Client, truth: &Truth, package: PackageId) {
     let rng = &mut client.rng;
     let op = format!("{:032x}", rng.bits()); // The id of this create operation.
     let targets = [Targets::Live, Targets::Some(2), Targets::Some(1)][rng.below(3)].clone();
@@ -258,10 +258,10 @@ fn create(client: &mut Client, truth: &Truth, unit: UnitId) {
     if content_known == Preinstalled {
         // In half of the cases, the first node gets different files or none, so that the nodes may disagree.
         let first_override = [None, None, Some(Some("digest-other")), Some(None)][rng.below(4)];
-        truth.preinstall(&unit, &format!("digest-{content}"), first_override);
+        truth.preinstall(&package, &format!("digest-{content}"), first_override);
     }
     let create = CreateRequest {
-        unit,
+        package,
         content,
         content_known,
         targets,
@@ -274,9 +274,9 @@ fn create(client: &mut Client, truth: &Truth, unit: UnitId) {
     }
 }
 
-async fn remove(client: &Client, view: &View, unit: UnitId, forced: bool) {
+async fn remove(client: &Client, view: &View, package: PackageId, forced: bool) {
     let session = user_session(client);
-    let intent = Remove { unit, op: None, reason: "removed".into() };
+    let intent = Remove { package, op: None, reason: "removed".into() };
     if forced {
         let plan = packages::force_remove_as(view, &intent, &records::ownership::Actor::ANONYMOUS);
         session.commit("package removed by force", view, plan).await;
@@ -294,14 +294,14 @@ pub(crate) async fn inspect(mut client: Client, truth: Truth, pause: Duration) {
             client.pause(pause).await;
             let Ok(before) = View::load(&*client.kv, Scope::packages()).await else { continue };
             let disks: Vec<_> = before
-                .all::<UnitKey>()
+                .all::<PackageKey>()
                 .unwrap_or_default()
                 .into_iter()
-                .map(|(key, record)| (truth.holders(&key.unit, &record.op), env.clock.now(), key, record))
+                .map(|(key, record)| (truth.holders(&key.package, &record.op), env.clock.now(), key, record))
                 .collect();
             let Ok(after) = View::load(&*client.kv, Scope::packages()).await else { continue };
             for (holders, time, key, record) in disks {
-                let package = PackageRef { unit: key.unit.clone(), op: record.op.clone() };
+                let package = PackageRef { id: key.package.clone(), op: record.op.clone() };
                 let stored = copy_records(&before, &package);
                 let current_revision = after.get(&key).ok().flatten().map(|current| current.mod_revision);
                 if current_revision != Some(record.mod_revision) || stored != copy_records(&after, &package) {
@@ -318,8 +318,8 @@ pub(crate) async fn inspect(mut client: Client, truth: Truth, pause: Duration) {
                 }
                 env.recorder.record_package(PackageObservation {
                     time,
-                    package: key.unit.to_string(),
-                    ready: record.state == UnitState::Ready,
+                    package: key.package.to_string(),
+                    ready: record.state == PackageState::Ready,
                     digest: record.manifest.clone(),
                     copies,
                 });
@@ -331,7 +331,7 @@ pub(crate) async fn inspect(mut client: Client, truth: Truth, pause: Duration) {
 
 /// Returns each copy's node, whether the node's current registration reports it PRESENT, and its revision.
 fn copy_records(view: &View, package: &PackageRef) -> Vec<(String, bool, i64)> {
-    let prefix = records::keys::below(CopyKey::PREFIX, &package.unit);
+    let prefix = records::keys::below(CopyKey::PREFIX, &package.id);
     let stored = view.under::<CopyKey>(&prefix).unwrap_or_default();
     stored
         .into_iter()

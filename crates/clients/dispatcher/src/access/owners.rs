@@ -7,11 +7,11 @@ use axum::extract::{FromRequestParts as _, RawPathParams};
 use flink_api::{RestError, upload};
 use http::StatusCode;
 use http::request::Parts;
-use records::keys::{DeploymentKey, JarKey, ScheduleKey, SecretKey, UnitKey};
+use records::keys::{DeploymentKey, JarKey, PackageKey, ScheduleKey, SecretKey};
 use records::ownership::{Actor, is_job_recorded, job_scope};
 use records::packages::check_create;
 use records::record::UserRole;
-use records::{JobId, Rejection, Scope, TriggerId, UnitId};
+use records::{JobId, PackageId, Rejection, Scope, TriggerId};
 
 use super::policy::Object;
 use crate::error::{ApiError, bad_request, not_owner};
@@ -56,12 +56,12 @@ pub(super) async fn check(
             Err(Rejection::wrong_state(text))
         }
         Object::Package | Object::NewPackage => {
-            let unit = UnitId::new(parameter("name"), parameter("version"))?;
-            let view = app.fresh(Scope::version(&unit)).await?;
+            let package = PackageId::new(parameter("name"), parameter("version"))?;
+            let view = app.fresh(Scope::version(&package)).await?;
             if object == Object::NewPackage {
-                check_create(&view, &unit, actor)
+                check_create(&view, &package, actor)
             } else {
-                actor.check(&view, &UnitKey::new(&unit))
+                actor.check(&view, &PackageKey::new(&package))
             }
         }
     };

@@ -5,10 +5,10 @@ use flink_api::query::Query;
 use flink_api::upload;
 use http::request::Parts;
 use records::keys::{
-    DeploymentKey, FlinkJobKey, JarKey, JobKey, RunKey, RunTokenKey, ScheduleKey, SecretKey, UnitKey,
+    DeploymentKey, FlinkJobKey, JarKey, JobKey, PackageKey, RunKey, RunTokenKey, ScheduleKey, SecretKey,
 };
 use records::ownership::OwnedKey;
-use records::{Scope, TriggerId, UnitId};
+use records::{PackageId, Scope, TriggerId};
 
 use super::policy::{self, Object, Rule};
 use crate::params::{job_id_in_path, path_parameter};
@@ -74,7 +74,7 @@ fn records_of(object: Object, parameters: &RawPathParams) -> Option<Vec<NamedRec
             vec![named(&RunKey::new(&trigger)), named(&RunTokenKey { trigger })]
         }
         Object::Package | Object::NewPackage => {
-            vec![named(&UnitKey { unit: UnitId::new(&name, parameter("version")).ok()? })]
+            vec![named(&PackageKey { package: PackageId::new(&name, parameter("version")).ok()? })]
         }
         Object::Jar => vec![named(&JarKey { jar: upload::jar_id(parameter("jarid")).to_owned() })],
         Object::Secret => vec![named(&SecretKey { name })],

@@ -5,13 +5,13 @@ use flink_api::RestError;
 use http::StatusCode;
 use http::request::Parts;
 use records::audience::Audience;
-use records::frozen::refuse_if_frozen;
-use records::keys::{DeploymentKey, FrozenKey, NameKey, ScheduleKey, SecretKey, TeamKey, UnitKey};
+use records::frozen::reject_if_frozen;
+use records::keys::{DeploymentKey, FrozenKey, NameKey, PackageKey, ScheduleKey, SecretKey, TeamKey};
 use records::ownership::{Actor, Owned as _, OwnedKey, TeamRights, describe_owner, team_owner};
 use records::packages::is_content_named;
 use records::record::UserRole;
 use records::teams::{self, Teams};
-use records::{Scope, UnitId};
+use records::{PackageId, Scope};
 use rest_types::TEAM_HEADER;
 
 use super::caller::{Caller, CallerKind};
@@ -46,7 +46,7 @@ async fn check_unfrozen(app: &AppState, caller: &Caller, target: &Target) -> Res
         return Ok(());
     }
     // Every replica of a restored cluster starts with the marker, so a stale read cannot miss it.
-    Ok(refuse_if_frozen(&app.view(Scope::default().and_all::<FrozenKey>(), Freshness::Stale).await?)?)
+    Ok(reject_if_frozen(&app.view(Scope::default().and_all::<FrozenKey>(), Freshness::Stale).await?)?)
 }
 
 /// Returns the caller as an actor with their rights in the teams.
@@ -187,8 +187,8 @@ async fn existing(app: &AppState, head: &mut Parts) -> Result<Option<Existing>, 
         Object::Secret => read(app, SecretKey { name }).await,
         Object::Package => {
             // Anyone may repeat the create of a package that exists.
-            let unit = UnitId::new(&name, path_parameter(&parameters, "version"))?;
-            if is_content_named(&unit) || read(app, UnitKey { unit }).await?.is_some() {
+            let package = PackageId::new(&name, path_parameter(&parameters, "version"))?;
+            if is_content_named(&package) || read(app, PackageKey { package }).await?.is_some() {
                 return Ok(None);
             }
             read(app, NameKey::of(&name)).await

@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout};
 use super::caller::Caller;
 use super::denial::Denial;
 use super::token_logins::TokenLogins;
-use crate::error::of_refusal;
+use crate::error::of_rejection;
 use crate::limits::RIGHTS_MAX_AGE;
 
 /// How long a lookup waits for the store. It outlasts a leader election.
@@ -102,7 +102,7 @@ impl TokenCache {
             self.read(Scope::default().and_key(key).and_key(&session_key).and_all::<FrozenKey>()).await?;
         if let Ok(Some(token)) = view.readable(key) {
             let caller = if frozen::is_restored(&view, &token) {
-                Err(of_refusal(&frozen::restored_token()).into())
+                Err(of_rejection(&frozen::restored_token()).into())
             } else {
                 Ok(Arc::new(Caller::of_token(&token)))
             };
@@ -119,8 +119,8 @@ impl TokenCache {
         }
         let Some(session) = stored else { return Ok(None) };
         // A restore ends all sessions, but a dispatcher of 0.6.0 creates new ones from the restored rules.
-        if let Err(rejection) = frozen::refuse_if_frozen(&view) {
-            return Ok(Some(Known { token: session.value, caller: Err(of_refusal(&rejection).into()) }));
+        if let Err(rejection) = frozen::reject_if_frozen(&view) {
+            return Ok(Some(Known { token: session.value, caller: Err(of_rejection(&rejection).into()) }));
         }
         let view = self.read(logins::rights_scope([&session.name])).await?;
         let caller = match logins::rights_of(&view, &session) {

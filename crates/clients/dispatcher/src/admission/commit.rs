@@ -2,7 +2,7 @@
 
 use client_runtime::now_ms;
 use kv_client::KvError;
-use records::keys::{NodeKey, UnitKey, encode_segment};
+use records::keys::{NodeKey, PackageKey, encode_segment};
 use records::record::PackageRef;
 use records::runs::{Admission, Admitted, admit_run};
 use records::{Class, Failure, JobId, Scope};
@@ -34,9 +34,9 @@ pub(super) async fn commit_run(
     let mut scope = Scope::run(trigger)
         .and_job(&job)
         .and_key(&NodeKey::new(&app.options.node_name))
-        .and_key(&UnitKey::new(&spec.program.unit));
+        .and_key(&PackageKey::new(&spec.program.id));
     for package in &spec.class_path {
-        scope = scope.and_key(&UnitKey::new(&package.unit));
+        scope = scope.and_key(&PackageKey::new(&package.id));
     }
     for attempt in 1..=SESSION_ATTEMPTS {
         let session = app.wait_for_session().await?;
@@ -79,7 +79,7 @@ pub(super) async fn commit_run(
 /// Returns true if the write was rejected because this dispatcher's registration or lease is gone.
 fn is_session_lost(failure: &Failure) -> bool {
     match failure {
-        Failure::Refused(rejection) => rejection.class == Class::Fenced,
+        Failure::Rejected(rejection) => rejection.class == Class::Fenced,
         Failure::Store(KvError::Rejected { code, .. }) => *code == client_runtime::session::LEASE_NOT_FOUND,
         Failure::Store(_) | Failure::Contended => false,
     }

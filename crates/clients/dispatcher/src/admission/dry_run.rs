@@ -4,9 +4,9 @@ use client_runtime::now_ms;
 use flink_api::RestError;
 use flink_api::query::Query;
 use records::deployments::Tick;
-use records::keys::UnitKey;
+use records::keys::PackageKey;
 use records::runs::{Trial, admit_run};
-use records::{Scope, TriggerId, UnitId};
+use records::{PackageId, Scope, TriggerId};
 use server_runtime::audit::Audit;
 
 use super::sharing::Submitter;
@@ -34,7 +34,7 @@ query_parameters! {
 
 /// What a dry run asks for.
 pub(crate) struct DryRun {
-    pub to_upload: Vec<UnitId>,
+    pub to_upload: Vec<PackageId>,
     pub stub_of: Option<StubOf>,
     pub plans: bool,
     slots: Option<u32>,
@@ -112,7 +112,7 @@ impl DryRun {
         Submitter::new(&view, &check.actor).check_waiting(app).await?;
         let scope = Scope::run(&check.trigger).and_job(&check.job).and_nodes();
         let packages = check.spec.class_path.iter().chain([&check.spec.program]);
-        let scope = packages.fold(scope, |scope, package| scope.and_key(&UnitKey::new(&package.unit)));
+        let scope = packages.fold(scope, |scope, package| scope.and_key(&PackageKey::new(&package.id)));
         let status_route = format!("GET /run-async/{}", check.trigger);
         let admitted = app.commit(&scope, &status_route, |view| admit_run(view, &check)).await?;
         let code = admitted.code.map(|code| code.to_string());

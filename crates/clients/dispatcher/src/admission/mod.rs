@@ -31,12 +31,12 @@ use std::collections::BTreeSet;
 
 use flink_api::RestError;
 use http::StatusCode;
-use records::keys::UnitKey;
+use records::keys::PackageKey;
 use records::ownership::Actor;
 use records::packages::{resolve_for, sweep_private};
 use records::record::PackageRef;
 use records::runs::{self, Admitted};
-use records::{Class, Rejection, Scope, TriggerId, UnitId};
+use records::{Class, PackageId, Rejection, Scope, TriggerId};
 use rest_types::ErrorCode;
 
 use self::candidate::{Candidate, Preflight};
@@ -140,7 +140,9 @@ async fn store_and_commit(
     if let Some(package) = find_shared(app, jar, &candidate.actor).await? {
         match commit_within_limits(Program { package, ..program.clone() }).await {
             // That package was removed meanwhile, so the JAR must be stored again.
-            Err(ApiError::Refused(Rejection { class: Class::NotFound | Class::UnitNotReady, .. })) => {}
+            Err(ApiError::Rejected(Rejection {
+                class: Class::NotFound | Class::PackageNotReady, ..
+            })) => {}
             admitted => return admitted,
         }
     }
@@ -169,7 +171,7 @@ async fn stored_program(
 async fn remove_unused_upload(app: &AppState, package: &PackageRef, admitted: &Result<Admitted, ApiError>) {
     let is_needed = match admitted {
         Ok(admitted) => admitted.program.as_ref() == Some(package),
-        Err(ApiError::Refused(_)) => false,
+        Err(ApiError::Rejected(_)) => false,
         // In these two cases, the transaction was not applied.
         Err(error) if is_limit_reached(error) => false,
         Err(ApiError::Rest(error)) if has_code(error, ErrorCode::Overloaded) => false,
@@ -179,9 +181,9 @@ async fn remove_unused_upload(app: &AppState, package: &PackageRef, admitted: &R
         return;
     }
     let removed =
-        app.commit_plan(&Scope::version(&package.unit), |view| sweep_private(view, &package.unit)).await;
+        app.commit_plan(&Scope::version(&package.id), |view| sweep_private(view, &package.id)).await;
     if let Err(failure) = removed {
-        tracing::warn!(package = %package.unit, %failure, "failed to remove an unused upload; the package reconciler will remove it");
+        tracing::warn!(package = %package.id, %failure, "failed to remove an unused upload; the package reconciler will remove it");
     }
 }
 
@@ -189,7 +191,7 @@ async fn remove_unused_upload(app: &AppState, package: &PackageRef, admitted: &R
 pub(crate) async fn preview(
     app: &AppState,
     request: AdmissionRequest,
-    to_upload: &[UnitId],
+    to_upload: &[PackageId],
 ) -> Result<(), ApiError> {
     let (candidate, preflight) = Candidate::read(app, request).await?;
     if candidate.find_earlier(&preflight.view)?.is_some() {
@@ -200,7 +202,7 @@ pub(crate) async fn preview(
     validate(app, &candidate, &preflight).await.inspect_err(count_if_throttled)?;
     let packages = candidate.options.packages_with(&candidate.stated);
     let class_path = template::class_path(app, &packages, to_upload, &candidate.actor).await?;
-    runs::check_package_count(BTreeSet::from_iter(class_path.iter().map(|package| &package.unit)).len())?;
+    runs::check_package_count(BTreeSet::from_iter(class_path.iter().map(|package| &package.id)).len())?;
     match &candidate.attached_jar {
         Some(jar) => attached_program(&candidate.stated, jar, None).await?,
         None => stored_program(app, &candidate, &preflight, &class_path).await?,
@@ -230,15 +232,15 @@ async fn resolve_packages(
     if names.len() > runs::MAX_PACKAGES {
         runs::check_package_count(names.len())?;
     }
-    let scope = names.iter().fold(Scope::default(), |scope, text| match text.parse::<UnitId>() {
-        Ok(unit) => scope.and_key(&UnitKey::new(&unit)),
+    let scope = names.iter().fold(Scope::default(), |scope, text| match text.parse::<PackageId>() {
+        Ok(package_id) => scope.and_key(&PackageKey::new(&package_id)),
         Err(_) => scope.and_versions(text.split(':').next().unwrap_or(text)),
     });
     let (view, audience) = (app.fresh(scope).await?, actor.audience());
     let resolve = |text: &String| {
         let package = resolve_for(&view, text, &audience)?;
-        if let Some(record) = view.get(&UnitKey::new(&package.unit))? {
-            app.check_package_readable(actor, &package.unit, &record)?;
+        if let Some(record) = view.get(&PackageKey::new(&package.id))? {
+            app.check_package_readable(actor, &package.id, &record)?;
         }
         Ok(package)
     };

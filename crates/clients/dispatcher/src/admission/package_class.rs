@@ -8,7 +8,7 @@ use std::time::Duration;
 use client_runtime::node_api::{ClassQuery, class_not_found, sole_holder, sources};
 use flink_api::RestError;
 use records::Scope;
-use records::keys::UnitKey;
+use records::keys::PackageKey;
 use records::record::{Capability, PackageRef, StatedRequest};
 use rest_types::ErrorCode;
 
@@ -46,7 +46,7 @@ pub(super) async fn class_program(
 async fn search(app: &AppState, class: &str, libraries: &[PackageRef]) -> Result<(), String> {
     for package in libraries {
         let Some(holders) = holders(app, class, package).await else { return Ok(()) };
-        if sole_holder(class, &package.unit, &holders)?.is_some() {
+        if sole_holder(class, &package.id, &holders)?.is_some() {
             return Ok(());
         }
     }
@@ -55,11 +55,11 @@ async fn search(app: &AppState, class: &str, libraries: &[PackageRef]) -> Result
 
 /// Returns the package's files that have the class, or `None` if no node can tell, as for one that is yet to be uploaded.
 async fn holders(app: &AppState, class: &str, package: &PackageRef) -> Option<Vec<String>> {
-    let (unit, key) = (&package.unit, UnitKey::new(&package.unit));
-    let view = app.fresh(Scope::nodes().and_key(&key).and_copies(unit)).await.ok()?;
+    let (package_id, key) = (&package.id, PackageKey::new(&package.id));
+    let view = app.fresh(Scope::nodes().and_key(&key).and_copies(package_id)).await.ok()?;
     let record = view.get(&key).ok()??;
     let query = serde_json::to_vec(&ClassQuery { package: package.clone(), class: class.to_owned() }).ok()?;
-    for address in sources(&view, unit, &record, "").ok()? {
+    for address in sources(&view, package_id, &record, "").ok()? {
         if let Ok(response) = app.nodes.post_json(&address, "/classes/find", query.clone().into()).await
             && response.status.is_success()
         {

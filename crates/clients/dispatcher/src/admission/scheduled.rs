@@ -89,7 +89,7 @@ pub(crate) async fn step(
             Ok(Some(Committed { result, revision, wrote }))
         }
         Ok(Committed { result: None, .. }) | Err(Failure::Contended) => Ok(None),
-        Err(Failure::Refused(rejection)) => Err(rejection.into()),
+        Err(Failure::Rejected(rejection)) => Err(rejection.into()),
         Err(Failure::Store(error)) => Err(error.into()),
     }
 }

@@ -300,7 +300,7 @@ impl<'a> StateReader<'a> {
         }
         let view = self.app.fresh(Scope::nodes()).await?;
         let (mut open, mut cordoned) = (Vec::new(), Vec::new());
-        for (id, node) in nodes::live_servers(&view)? {
+        for (id, node) in nodes::live_nodes(&view)? {
             let labels = node.labels();
             let has_labels = options.require.iter().all(|(key, value)| labels.get(key) == Some(value));
             if has_labels && node.capabilities().covers(&needed) {

@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bad_trigger_ids_are_refused() {
+    fn bad_trigger_ids_are_rejected() {
         for bad in ["", "a b", "\u{f6}", "../x", "a/../b", ".", "..", "./x", "x/.", &"t".repeat(65), "a\n"] {
             assert_eq!(parse_trigger(bad).unwrap_err().status(), 400, "{bad:?}");
         }

@@ -8,7 +8,7 @@ use records::keys::JarKey;
 use records::ownership::Actor;
 use records::record::{Capabilities, PackageRef, RunOptions, RunTemplate, StatedRequest};
 use records::runs::PinnedRuns;
-use records::{Rejection, Scope, UnitId, quotas};
+use records::{PackageId, Rejection, Scope, quotas};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
@@ -67,7 +67,7 @@ pub(crate) async fn run_template(
     (mut stated, options): (StatedRequest, RunOptions),
     SentJar { attached: jar, digests, stub_of }: SentJar<'_>,
     known: Option<PinnedRuns<'_>>,
-    to_upload: &[UnitId],
+    to_upload: &[PackageId],
     actor: &Actor,
 ) -> Result<(RunTemplate, bool), ApiError> {
     let key = stated.jar_id.clone().map(|jar| JarKey { jar });
@@ -170,7 +170,7 @@ async fn with_digest<'a>(
 }
 
 /// Parses a list of packages that do not exist yet.
-pub(crate) fn parse_to_upload(list: &str) -> Result<Vec<UnitId>, RestError> {
+pub(crate) fn parse_to_upload(list: &str) -> Result<Vec<PackageId>, RestError> {
     let parse = |text: &str| text.trim().parse().map_err(|error| bad_request(format!("to-upload: {error}")));
     list.split(',').map(parse).collect()
 }
@@ -179,12 +179,12 @@ pub(crate) fn parse_to_upload(list: &str) -> Result<Vec<UnitId>, RestError> {
 pub(super) async fn class_path(
     app: &AppState,
     stated: &[String],
-    to_upload: &[UnitId],
+    to_upload: &[PackageId],
     actor: &Actor,
 ) -> Result<Vec<PackageRef>, ApiError> {
     let placeholder = |text: &String| {
-        let unit = text.parse().ok().filter(|unit| to_upload.contains(unit))?;
-        Some(PackageRef { unit, op: String::new() })
+        let package = text.parse().ok().filter(|package| to_upload.contains(package))?;
+        Some(PackageRef { id: package, op: String::new() })
     };
     let stored: Vec<_> = stated.iter().filter(|text| placeholder(text).is_none()).cloned().collect();
     let mut stored = resolve_packages(app, &stored, actor).await?.into_iter();

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use axum::response::Response;
 use client_runtime::body::SpooledFile;
 use flink_api::run_request::nearest;
-use jobmaster::HostConfig;
+use jobmaster::NodeConfig;
 use records::jobs::LaunchSettings;
 use records::record::{Engine, RunOptions, StatedRequest};
 use server_runtime::Config;
@@ -76,7 +76,7 @@ fn flink_warnings(configuration: &BTreeMap<String, String>, options: &RunOptions
 /// Describes each key that is misspelt, or that only a node reads.
 fn mistakes(configuration: &BTreeMap<String, String>) -> impl Iterator<Item = String> {
     let known: Vec<_> = JobDefaults::rows().iter().map(|row| row.key).chain(RUN_KEYS).collect();
-    let node_keys: Vec<_> = HostConfig::rows().iter().map(|row| row.key).collect();
+    let node_keys: Vec<_> = NodeConfig::rows().iter().map(|row| row.key).collect();
     configuration.keys().filter_map(move |key| {
         if known.contains(&key.as_str()) || LaunchSettings::is_key(key) {
             return None;

@@ -6,7 +6,7 @@ use http::request::Parts;
 use records::keys::encode_segment;
 use records::ownership::Actor;
 use records::record::{Engine, Job, UserRole};
-use records::{JobId, UnitId};
+use records::{JobId, PackageId};
 
 use super::params::Params;
 use crate::access::{Gate, User};
@@ -108,8 +108,8 @@ impl Context {
     }
 
     /// Returns the URL of a package below `root`, which is `/ui/packages` or `/icp`.
-    pub(crate) fn package_url(&self, root: &str, unit: &UnitId) -> String {
-        self.url(&format!("{root}/{}/{}", encode_segment(&unit.name), encode_segment(&unit.version)))
+    pub(crate) fn package_url(&self, root: &str, package: &PackageId) -> String {
+        self.url(&format!("{root}/{}/{}", encode_segment(&package.name), encode_segment(&package.version)))
     }
 
     /// Returns the URL of a job in Flink's web UI, if Flink has the job.

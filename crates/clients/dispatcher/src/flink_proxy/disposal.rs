@@ -49,7 +49,7 @@ pub(crate) async fn read(
     }
     let current_trigger = operation.trigger.as_deref().unwrap_or(&key.trigger);
     let reply = match flink.get(&format!("{PATH}/{current_trigger}")).await {
-        Err(ClusterError::Refused { status: StatusCode::NOT_FOUND, .. }) => {
+        Err(ClusterError::Rejected { status: StatusCode::NOT_FOUND, .. }) => {
             tracing::info!(trigger = key.trigger, "Flink lost a savepoint disposal; resubmitting it");
             let (status, reply) = read_json(repeat(flink, &operation).await?).await?;
             let Some(trigger) = trigger_of(&reply) else { return Ok(respond::json(status, &reply)) };

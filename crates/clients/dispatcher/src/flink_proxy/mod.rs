@@ -268,9 +268,9 @@ fn unavailable(path: &str, error: &ClusterError) -> Response {
 }
 
 /// Converts the failure of a call to the cluster to the response for the client.
-pub(crate) fn refused(path: &str, error: &ClusterError) -> Response {
+pub(crate) fn rejection_response(path: &str, error: &ClusterError) -> Response {
     match error {
-        ClusterError::Refused { status, text } => RestError::new(*status, text).into_response(),
+        ClusterError::Rejected { status, text } => RestError::new(*status, text).into_response(),
         ClusterError::Silent(_) | ClusterError::Unreadable(..) => unavailable(path, error),
     }
 }

@@ -121,7 +121,7 @@ fn note(report: &mut RoundReport, id: &JobId, outcome: Result<bool, Failure>) ->
         Ok(wrote) => report.add("steps", u64::from(wrote)),
         // The records have changed, which starts another round.
         Err(Failure::Contended) => {}
-        Err(Failure::Refused(rejection)) => skip_record(report, &JobKey::new(id), rejection.into())?,
+        Err(Failure::Rejected(rejection)) => skip_record(report, &JobKey::new(id), rejection.into())?,
         Err(Failure::Store(error)) => skip_record(report, &JobKey::new(id), error.into())?,
     }
     Ok(())

@@ -70,7 +70,7 @@ impl DeploymentReconciler {
                 }
                 Ok(instant_of(stepped.due_ms, &tick))
             }
-            Err(Failure::Refused(rejection)) => Err(rejection.into()),
+            Err(Failure::Rejected(rejection)) => Err(rejection.into()),
             Err(Failure::Contended) => Ok(Some(Instant::now())),
             Err(Failure::Store(error)) => Err(error.into()),
         }

@@ -136,7 +136,7 @@ impl Reconciler for Evictor {
                     report.add("evicted", 1);
                 }
                 Ok(false) | Err(Failure::Contended) => {}
-                Err(Failure::Refused(rejection)) => {
+                Err(Failure::Rejected(rejection)) => {
                     skip_record(report, &JobOwnerKey::new(&candidate.job), rejection.into())?
                 }
                 Err(Failure::Store(error)) => return Err(error.into()),

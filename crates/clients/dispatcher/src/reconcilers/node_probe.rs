@@ -6,7 +6,7 @@
 use futures_util::future::join_all;
 use rand::seq::IteratorRandom as _;
 use records::keys::NodeKey;
-use records::nodes::{faults, live_servers};
+use records::nodes::{faults, live_nodes};
 use records::record::Fault;
 use records::{Scope, View};
 use server_runtime::Readiness;
@@ -52,10 +52,9 @@ async fn probe(app: &AppState, reached: &mut Option<NodeKey>) -> Result<(), Stri
     {
         return Ok(());
     }
-    let servers = live_servers(&latest(app)).unwrap_or_default().into_iter();
-    let servers =
-        servers.filter_map(|(id, node)| Some((NodeKey { node: id.node }, node.value.node_address?)));
-    let sample = servers.sample(&mut rand::rng(), SAMPLE);
+    let nodes = live_nodes(&latest(app)).unwrap_or_default().into_iter();
+    let nodes = nodes.filter_map(|(id, node)| Some((NodeKey { node: id.node }, node.value.node_address?)));
+    let sample = nodes.sample(&mut rand::rng(), SAMPLE);
     let results = join_all(sample.iter().map(|(_, address)| ask(address))).await;
     *reached = results.iter().position(Result::is_ok).map(|index| sample[index].0.clone());
     match results.first() {

@@ -86,7 +86,7 @@ impl Holds {
                 Ok(true) => drop(self.held.insert(trigger)),
                 Ok(false) => drop(self.held.remove(&trigger)),
                 // `metactl doctor` reports an unreadable record.
-                Err(ApiError::Refused(_) | ApiError::Record(_)) => {}
+                Err(ApiError::Rejected(_) | ApiError::Record(_)) => {}
                 Err(error) => return Err(error),
             }
         }

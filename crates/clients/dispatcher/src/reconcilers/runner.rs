@@ -25,7 +25,7 @@ pub(crate) fn skip_key(report: &mut RoundReport, key: String, error: ApiError) -
     if !error.is_of_its_records() {
         return Err(error);
     }
-    let is_internal = matches!(&error, ApiError::Refused(rejection) if rejection.class == Class::Internal);
+    let is_internal = matches!(&error, ApiError::Rejected(rejection) if rejection.class == Class::Internal);
     if is_internal || matches!(error, ApiError::Store(_)) {
         report.note_failure(key, error);
     } else {

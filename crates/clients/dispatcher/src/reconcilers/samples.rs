@@ -28,7 +28,7 @@ pub(crate) async fn run(app: AppState) {
             continue;
         }
         nodes.update(&view);
-        let requests = nodes.iter().filter(|(_, node)| node.is_server()).filter_map(|(key, node)| {
+        let requests = nodes.iter().filter(|(_, node)| node.runs_jobs()).filter_map(|(key, node)| {
             let (app, address) = (&app, node.node_address.as_deref()?);
             let process = NodeRef { node: key.node.clone(), incarnation: node.create_revision };
             let after = collected.get(&process).copied().unwrap_or(0);

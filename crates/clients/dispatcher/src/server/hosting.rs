@@ -10,7 +10,7 @@ use std::sync::Arc;
 use client_runtime::clock::MemberClock;
 use client_runtime::session::{Session, report_security, security_status};
 use client_runtime::settings::published;
-use jobmaster::{HostConfig, NodeOptions, WorkDir};
+use jobmaster::{NodeConfig, NodeOptions, WorkDir};
 use kv_client::Kv;
 use records::record::{Capability, Node, Role};
 use server_runtime::Shutdown;
@@ -43,7 +43,7 @@ pub(crate) struct Identity {
 pub(crate) async fn start(
     kv: Arc<dyn Kv>,
     options: &DispatcherOptions,
-    host: HostConfig,
+    host: NodeConfig,
     advertised: &str,
     shutdown: &Shutdown,
     drained: CancellationToken,
@@ -81,14 +81,14 @@ pub(crate) async fn start(
 }
 
 /// Returns the options of the node that a dispatcher embeds when it hosts JobMasters.
-pub(crate) fn node_options(options: &DispatcherOptions, host: HostConfig) -> NodeOptions {
+pub(crate) fn node_options(options: &DispatcherOptions, host: NodeConfig) -> NodeOptions {
     NodeOptions {
         name: options.node_name.clone(),
         slots: options.slots,
         lease: options.lease,
         job_retention: options.job_retention,
         insecure: options.insecure,
-        host,
+        config: host,
         roles: vec![Role::Dispatcher, Role::Jobmaster],
         single_enable: Some(false),
         dispatcher_settings: published(options),

@@ -18,7 +18,7 @@ use client_runtime::settings::{CautiousSettings, published};
 use client_runtime::watch_cache::{WatchCache, with_known_nodes};
 use connections::{ListenerKind, TcpPort};
 use flink_api::cluster::Cluster;
-use jobmaster::{HostConfig, WorkDir};
+use jobmaster::{NodeConfig, WorkDir};
 use kv_client::{Batched, Kv};
 use server_runtime::net::{BindError, Binding, Listen};
 use server_runtime::serve::serve_with;
@@ -101,7 +101,7 @@ pub struct Dispatcher {
 
 impl Dispatcher {
     /// Validates the options without starting anything.
-    pub fn check(options: &DispatcherOptions, host: &HostConfig) -> Result<(), StartError> {
+    pub fn check(options: &DispatcherOptions, host: &NodeConfig) -> Result<(), StartError> {
         prepare(options, host)?;
         if !options.single_enable {
             jobmaster::Node::check(&hosting::node_options(options, host.clone()))?;
@@ -115,7 +115,7 @@ impl Dispatcher {
     pub async fn start(
         kv: Arc<dyn Kv>,
         options: DispatcherOptions,
-        host: HostConfig,
+        host: NodeConfig,
         shutdown: Shutdown,
     ) -> Result<Self, StartError> {
         Box::pin(Self::start_on(None, kv, options, host, shutdown)).await
@@ -127,7 +127,7 @@ impl Dispatcher {
         directory: Option<WorkDir>,
         kv: Arc<dyn Kv>,
         options: DispatcherOptions,
-        host: HostConfig,
+        host: NodeConfig,
         shutdown: Shutdown,
     ) -> Result<Self, StartError> {
         let (port, flink) = prepare(&options, &host)?;
@@ -231,7 +231,7 @@ fn rest_service(
 /// Validates the dispatcher's own options, and loads the TLS files of its port and of its Flink client.
 fn prepare(
     options: &DispatcherOptions,
-    host: &HostConfig,
+    host: &NodeConfig,
 ) -> Result<(RestPort, Option<Cluster>), StartError> {
     options.check().map_err(StartError::Options)?;
     records::names::check_node(&options.node_name)

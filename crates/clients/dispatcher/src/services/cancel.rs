@@ -51,10 +51,10 @@ pub(super) async fn cancel_because(
     match app.commit_plan(&scope, |view| actor.check(view, &key).and_then(|()| planner(view, &intent))).await
     {
         Ok(_) => Ok(()),
-        Err(Failure::Refused(rejection)) if rejection.class == Class::NotFound => {
+        Err(Failure::Rejected(rejection)) if rejection.class == Class::NotFound => {
             Err(RestError::handler(StatusCode::NOT_FOUND, "Job could not be found.").into())
         }
-        Err(Failure::Refused(rejection)) if rejection.class == Class::WrongState => {
+        Err(Failure::Rejected(rejection)) if rejection.class == Class::WrongState => {
             let text = "Job cancellation failed because the job has already reached another terminal state";
             Err(RestError::handler(StatusCode::CONFLICT, format!("{text}: {rejection}.")).into())
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use client_runtime::node_api::{NodeClient, Verified};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use records::View;
-use records::keys::{NodeKey, UnitKey, encode_segment, encode_value};
+use records::keys::{NodeKey, PackageKey, encode_segment, encode_value};
 use records::packages::RecordedCopies;
 use records::record::PackageRef;
 use tokio::time::{Instant, timeout_at};
@@ -35,9 +35,9 @@ pub(super) async fn has_confirmed_copies(
 }
 
 async fn confirm(app: &AppState, view: &View, package: &PackageRef, needed: u32) -> Result<bool, ApiError> {
-    let unit = &package.unit;
-    let Some(found) = view.readable(&UnitKey::new(unit))? else { return Ok(false) };
-    let recorded = RecordedCopies::of(view, unit, &found)?;
+    let package_id = &package.id;
+    let Some(found) = view.readable(&PackageKey::new(package_id))? else { return Ok(false) };
+    let recorded = RecordedCopies::of(view, package_id, &found)?;
     let limit = TIMEOUT + Duration::from_secs(found.bytes / CHECK_BYTES_PER_SECOND);
     let mut responses = FuturesUnordered::new();
     for node in recorded.holders.iter().take(MAX_ASKED) {
@@ -55,13 +55,13 @@ async fn confirm(app: &AppState, view: &View, package: &PackageRef, needed: u32)
     let (mut intact, mut deadline, mut is_confirmed) = (Vec::new(), Instant::now() + limit, false);
     while let Ok(Some(response)) = timeout_at(deadline, responses.next()).await {
         intact.extend(response.ok().flatten());
-        if !is_confirmed && recorded.suffice(view, unit, needed, &intact)? {
+        if !is_confirmed && recorded.suffice(view, package_id, needed, &intact)? {
             is_confirmed = true;
             deadline = deadline.min(Instant::now() + LINGER);
         }
     }
     if !is_confirmed {
-        tracing::info!(package = %unit, recorded = recorded.holders.len(), confirmed = intact.len(), needed, "too few nodes confirmed their copy of a JAR");
+        tracing::info!(package = %package_id, recorded = recorded.holders.len(), confirmed = intact.len(), needed, "too few nodes confirmed their copy of a JAR");
     }
     Ok(is_confirmed)
 }
@@ -71,10 +71,10 @@ async fn verify(
     client: NodeClient,
     node: String,
     address: String,
-    PackageRef { unit, op }: PackageRef,
+    PackageRef { id: package, op }: PackageRef,
     limit: Duration,
 ) -> Option<String> {
-    let (name, version) = (encode_segment(&unit.name), encode_segment(&unit.version));
+    let (name, version) = (encode_segment(&package.name), encode_segment(&package.version));
     let path = format!("/packages/{name}/{version}/verify?op={}&repair=true", encode_value(&op));
     let response = client.post(&address, &path, limit).await.ok().filter(|it| it.status.is_success())?;
     let verified: Verified = serde_json::from_value(response.body).ok()?;

@@ -6,11 +6,11 @@ use axum::response::Response;
 use client_runtime::node_api::{NodeError, sources};
 use flink_api::RestError;
 use http::{HeaderMap, StatusCode};
-use records::keys::{ManifestKey, UnitKey};
+use records::keys::{ManifestKey, PackageKey};
 use records::ownership::Actor;
 use records::packages::ready_package;
-use records::record::{Manifest, PackageRef, UnitState};
-use records::{Rejection, Scope, UnitId, View};
+use records::record::{Manifest, PackageRef, PackageState};
+use records::{PackageId, Rejection, Scope, View};
 
 use crate::error::ApiError;
 use crate::state::AppState;
@@ -22,24 +22,26 @@ use crate::state::file_lists::Hashes;
 pub(crate) async fn file_of(
     app: &AppState,
     actor: &Actor,
-    unit: &UnitId,
+    package_id: &PackageId,
     op: Option<&str>,
     digest: &str,
     range: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let view = app.fresh(Scope::nodes().and_key(&UnitKey::new(unit)).and_copies(unit)).await?;
-    let package = view.get(&UnitKey::new(unit))?;
+    let view = app.fresh(Scope::nodes().and_key(&PackageKey::new(package_id)).and_copies(package_id)).await?;
+    let package = view.get(&PackageKey::new(package_id))?;
     if let Some(package) = &package {
-        app.check_package_readable(actor, unit, package)?;
+        app.check_package_readable(actor, package_id, package)?;
     }
     match op.zip(package) {
         Some((op, found)) if found.op != op => {
-            return Err(Rejection::not_found(format!("{unit} does not have the operation id {op:?}")).into());
+            return Err(
+                Rejection::not_found(format!("{package_id} does not have the operation id {op:?}")).into()
+            );
         }
-        Some((_, found)) if found.state == UnitState::Removing => {}
-        _ => drop(ready_package(&view, unit)?),
+        Some((_, found)) if found.state == PackageState::Removing => {}
+        _ => drop(ready_package(&view, package_id)?),
     }
-    let addresses = holders_of(app, &view, unit, digest).await?;
+    let addresses = holders_of(app, &view, package_id, digest).await?;
     let path = format!("/blobs/{digest}");
     let (mut failures, mut unreached) = (Vec::new(), 0);
     for address in addresses {
@@ -62,18 +64,18 @@ pub(crate) async fn file_of(
     let status = if is_cut_off { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::BAD_GATEWAY };
     let failures =
         if failures.is_empty() { "no node with a copy is alive".to_owned() } else { failures.join("; ") };
-    let text = format!("failed to download the file of {unit} from any node: {failures}; try again");
+    let text = format!("failed to download the file of {package_id} from any node: {failures}; try again");
     Err(RestError::new(status, text).into())
 }
 
 /// Streams the file at `path` in a package that a run pins. The caller has checked the right to that run.
 pub(crate) async fn file_at(app: &AppState, package: &PackageRef, path: &str) -> Result<Response, ApiError> {
-    let (unit, key) = (&package.unit, UnitKey::new(&package.unit));
+    let (package_id, key) = (&package.id, PackageKey::new(&package.id));
     let found = app.fresh(Scope::default().and_key(&key)).await?.get(&key)?;
     let manifest = manifest_of(app, found.and_then(|found| found.value.manifest)).await?;
     let file = manifest.and_then(|manifest| manifest.files.into_iter().find(|file| file.path == path));
-    let file = file.ok_or_else(|| Rejection::not_found(format!("package {unit} was removed")))?;
-    file_of(app, &Actor::ANONYMOUS, unit, Some(&package.op), &file.hash, HeaderMap::new()).await
+    let file = file.ok_or_else(|| Rejection::not_found(format!("package {package_id} was removed")))?;
+    file_of(app, &Actor::ANONYMOUS, package_id, Some(&package.op), &file.hash, HeaderMap::new()).await
 }
 
 async fn manifest_of(app: &AppState, digest: Option<String>) -> Result<Option<Manifest>, ApiError> {
@@ -85,11 +87,11 @@ async fn manifest_of(app: &AppState, digest: Option<String>) -> Result<Option<Ma
 async fn holders_of(
     app: &AppState,
     view: &View,
-    unit: &UnitId,
+    package: &PackageId,
     digest: &str,
 ) -> Result<Vec<String>, ApiError> {
-    let none = || Rejection::not_found(format!("{unit} has no file with hash {digest}"));
-    let found = view.get(&UnitKey::new(unit))?.ok_or_else(none)?;
+    let none = || Rejection::not_found(format!("{package} has no file with hash {digest}"));
+    let found = view.get(&PackageKey::new(package))?.ok_or_else(none)?;
     let list = found.manifest.as_deref().ok_or_else(none)?;
     let hashes = match app.file_lists.get(list) {
         Some(hashes) => hashes,
@@ -103,5 +105,5 @@ async fn holders_of(
     if !hashes.contains(digest) {
         return Err(none().into());
     }
-    Ok(sources(view, unit, &found, "")?)
+    Ok(sources(view, package, &found, "")?)
 }

@@ -11,9 +11,9 @@ use http::StatusCode;
 use package_files::{FileEntry, Manifest};
 use records::keys::ManifestKey;
 use records::ownership::Actor;
-use records::packages::{JAR_UNIT_PREFIX, package_status, ready_package, shared_jar, stalled};
+use records::packages::{JAR_PACKAGE_PREFIX, package_status, ready_package, shared_jar, stalled};
 use records::record::PackageRef;
-use records::{Class, Scope, UnitId};
+use records::{Class, PackageId, Scope};
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -67,14 +67,14 @@ pub(crate) fn upload_stem(key: &str, file: &SpooledFile, actor: &Actor) -> Strin
 }
 
 /// Returns the id of the package that stores a JAR.
-pub(crate) fn jar_unit(uuid: &str) -> Result<UnitId, ApiError> {
-    Ok(UnitId::new(&format!("{JAR_UNIT_PREFIX}{uuid}"), JAR_VERSION)?)
+pub(crate) fn jar_package(uuid: &str) -> Result<PackageId, ApiError> {
+    Ok(PackageId::new(&format!("{JAR_PACKAGE_PREFIX}{uuid}"), JAR_VERSION)?)
 }
 
 /// True if a deployment or a schedule can rely on its stored JAR, or if no node could take the JAR anyway.
 pub(crate) async fn is_safely_stored(app: &AppState, package: &PackageRef) -> Result<bool, ApiError> {
-    let view = app.fresh(Scope::operation(&package.unit)).await?;
-    if records::nodes::live_servers(&view)?.is_empty() {
+    let view = app.fresh(Scope::operation(&package.id)).await?;
+    if records::nodes::live_nodes(&view)?.is_empty() {
         return Ok(true);
     }
     has_confirmed_copies(app, &view, package, copies_for_submission(app).await?).await
@@ -91,19 +91,19 @@ pub(crate) async fn keep_stored(
     if is_safely_stored(app, package).await? {
         return Ok(true);
     }
-    let unit = &package.unit;
-    let view = app.fresh(Scope::version(unit)).await?;
-    if let (Some(file), Some(uuid)) = (same_bytes, unit.name.strip_prefix(JAR_UNIT_PREFIX))
-        && ready_package(&view, unit).is_ok()
+    let package_id = &package.id;
+    let view = app.fresh(Scope::version(package_id)).await?;
+    if let (Some(file), Some(uuid)) = (same_bytes, package_id.name.strip_prefix(JAR_PACKAGE_PREFIX))
+        && ready_package(&view, package_id).is_ok()
     {
         // A damaged copy is not replaced under a running job. A new package then lets an upgrade proceed.
         let sent = Box::pin(send_jar(app, "private", file, actor, Target::Stored(uuid))).await;
         if let Err(error) = &sent {
-            tracing::warn!(package = %unit, %error, "failed to restore the copies of a JAR; storing it again");
+            tracing::warn!(package = %package_id, %error, "failed to restore the copies of a JAR; storing it again");
         }
         return Ok(sent.is_ok());
     }
-    Ok(!package_status(&view, unit)?.holders().is_empty())
+    Ok(!package_status(&view, package_id)?.holders().is_empty())
 }
 
 /// Returns a package of the actor's earlier runs that has this JAR, if enough nodes confirm their copies.
@@ -163,12 +163,12 @@ async fn send_jar(
     actor: &Actor,
     target: Target<'_>,
 ) -> Result<JarPackage, ApiError> {
-    let (mut last, mut tried) = (error::no_server_node(), HashSet::new());
+    let (mut last, mut tried) = (error::no_live_node(), HashSet::new());
     loop {
         // A failed try can take as long as a lease, so the nodes are read again.
-        let servers = app.live_servers().await?;
+        let nodes = app.live_nodes().await?;
         let deploy = Deploy { origin, copies: copies_for_submission(app).await? as usize };
-        let Some((name, node)) = servers.into_iter().find(|(name, _)| tried.insert(name.clone())) else {
+        let Some((name, node)) = nodes.into_iter().find(|(name, _)| tried.insert(name.clone())) else {
             return Err(last.into());
         };
         let Some(address) = node.value.node_address.as_deref() else { continue };
@@ -176,10 +176,10 @@ async fn send_jar(
             Target::New { stem } => format!("{stem}{}", &random_uuid()[stem.len()..]),
             Target::Stored(uuid) => uuid.to_owned(),
         };
-        let unit = jar_unit(&uuid)?;
-        match app.nodes.put_file_as(address, &unit, &deploy, file, JAR_PATH, actor).await {
+        let package = jar_package(&uuid)?;
+        match app.nodes.put_file_as(address, &package, &deploy, file, JAR_PATH, actor).await {
             Ok(response) if response.status.is_success() => {
-                return find_ready(app, &uuid, &unit).await;
+                return find_ready(app, &uuid, &package).await;
             }
             Ok(response) => {
                 let rejection = node_error(&name, &response);
@@ -192,7 +192,7 @@ async fn send_jar(
             Err(error @ NodeError::Lost { .. }) => {
                 // A stored package is READY whatever has become of this request.
                 if matches!(target, Target::New { .. })
-                    && let Some(jar) = await_ready(app, &uuid, &unit).await
+                    && let Some(jar) = await_ready(app, &uuid, &package).await
                 {
                     return Ok(jar);
                 }
@@ -203,28 +203,28 @@ async fn send_jar(
     }
 }
 
-async fn find_ready(app: &AppState, uuid: &str, unit: &UnitId) -> Result<JarPackage, ApiError> {
-    let view = app.fresh(Scope::version(unit)).await?;
-    let package = ready_package(&view, unit)?;
-    Ok(JarPackage { uuid: uuid.to_owned(), package, holders: package_status(&view, unit)?.holders() })
+async fn find_ready(app: &AppState, uuid: &str, package_id: &PackageId) -> Result<JarPackage, ApiError> {
+    let view = app.fresh(Scope::version(package_id)).await?;
+    let package = ready_package(&view, package_id)?;
+    Ok(JarPackage { uuid: uuid.to_owned(), package, holders: package_status(&view, package_id)?.holders() })
 }
 
 /// Polls the package's record after the connection to its coordinator was lost, because the create may still complete.
-async fn await_ready(app: &AppState, uuid: &str, unit: &UnitId) -> Option<JarPackage> {
+async fn await_ready(app: &AppState, uuid: &str, package: &PackageId) -> Option<JarPackage> {
     let deadline = Instant::now() + LOST_NODE_WAIT;
     loop {
-        match find_ready(app, uuid, unit).await {
+        match find_ready(app, uuid, package).await {
             Ok(jar) => return Some(jar),
-            Err(ApiError::Refused(rejection)) if rejection.class == Class::NotFound => return None,
-            Err(_) if Instant::now() >= deadline || is_stalled(app, unit).await => return None,
+            Err(ApiError::Rejected(rejection)) if rejection.class == Class::NotFound => return None,
+            Err(_) if Instant::now() >= deadline || is_stalled(app, package).await => return None,
             Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }
 
 /// Returns true if the coordinator is lost and no other node has the JAR.
-async fn is_stalled(app: &AppState, unit: &UnitId) -> bool {
-    app.fresh(Scope::version(unit)).await.is_ok_and(|view| matches!(stalled(&view, unit), Ok(Some(_))))
+async fn is_stalled(app: &AppState, package: &PackageId) -> bool {
+    app.fresh(Scope::version(package)).await.is_ok_and(|view| matches!(stalled(&view, package), Ok(Some(_))))
 }
 
 /// Converts a node's error response to the error for the client.
@@ -267,7 +267,7 @@ mod tests {
         assert_eq!(uuid.len(), 36);
         assert_eq!(uuid.as_bytes()[14], b'4');
         assert!(matches!(uuid.as_bytes()[19], b'8' | b'9' | b'a' | b'b'));
-        assert!(jar_unit(&uuid).is_ok());
+        assert!(jar_package(&uuid).is_ok());
         assert_ne!(random_uuid(), uuid);
     }
 }

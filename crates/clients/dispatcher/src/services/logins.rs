@@ -7,7 +7,7 @@ use flink_api::RestError;
 use http::StatusCode;
 use kv_client::TypedKey as _;
 use kv_types::KeyRange;
-use records::frozen::refuse_if_frozen;
+use records::frozen::reject_if_frozen;
 use records::keys::{FrozenKey, LoginRuleKey, LoginUserKey, SecretKey, SessionKey};
 use records::logins::{self, Account, Identity, MAX_PEOPLE, NewSession, provider_key};
 use records::record::{LoginUser, ProviderSettings, TimeLimit};
@@ -96,7 +96,7 @@ async fn client_secret(app: &AppState, name: &String) -> Result<String, ApiError
 
 /// The provider and the rules of a frozen cluster may have been removed since its snapshot.
 async fn check_unfrozen(app: &AppState) -> Result<(), ApiError> {
-    Ok(refuse_if_frozen(&app.fresh(Scope::default().and_all::<FrozenKey>()).await?)?)
+    Ok(reject_if_frozen(&app.fresh(Scope::default().and_all::<FrozenKey>()).await?)?)
 }
 
 /// Creates the session of a person whom the provider has signed in.

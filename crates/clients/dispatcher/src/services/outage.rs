@@ -6,7 +6,7 @@ use std::time::Duration;
 use flink_api::RestError;
 use http::StatusCode;
 use records::jobs::KILLED_BY_ADMIN;
-use records::nodes::live_servers;
+use records::nodes::live_nodes;
 use records::ownership::Actor;
 use records::{JobId, Rejection, Scope};
 use rest_types::{NodeJobs, OutageReport};
@@ -67,17 +67,15 @@ pub(crate) async fn kill(app: &AppState, job: JobId, actor: Actor) -> Result<Out
 
 /// Asks each node for its attempts, or to kill those of a job.
 async fn ask_nodes(app: &AppState, to_kill: Option<&JobId>) -> Result<OutageReport, ApiError> {
-    let mut servers = app.contact.nodes_in_outage();
+    let mut nodes = app.contact.nodes_in_outage();
     match app.fresh(Scope::nodes()).await {
-        Ok(view) => servers.extend(
-            live_servers(&view)?
-                .into_iter()
-                .filter_map(|(id, node)| Some((id.node, node.value.node_address?))),
+        Ok(view) => nodes.extend(
+            live_nodes(&view)?.into_iter().filter_map(|(id, node)| Some((id.node, node.value.node_address?))),
         ),
-        Err(error) if servers.is_empty() => return Err(error.into()),
+        Err(error) if nodes.is_empty() => return Err(error.into()),
         Err(_) => {}
     }
-    let reports = servers.into_iter().map(|(node, address)| async move {
+    let reports = nodes.into_iter().map(|(node, address)| async move {
         let response = call(app, &address, to_kill).await;
         let report =
             response.and_then(|body| serde_json::from_value(body).map_err(|error| error.to_string()));

@@ -104,15 +104,15 @@ async fn read_records(app: &AppState) -> Result<View, ApiError> {
 
 /// Asks the first node that can be reached.
 async fn list(app: &AppState) -> Result<(Node, StateListing), ApiError> {
-    let servers = app.live_servers().await?;
-    let cause = if servers.is_empty() {
+    let nodes = app.live_nodes().await?;
+    let cause = if nodes.is_empty() {
         "no node is alive; start one"
     } else {
         "that needs a node with engine.flink.state-dir"
     };
     let mut failure =
         ApiError::from(Rejection::wrong_state(format!("no live node can list the state directory: {cause}")));
-    for (name, record) in servers {
+    for (name, record) in nodes {
         let is_able = record.capabilities().contains(Capability::FLINK_APPLICATIONS);
         let Some(address) = record.node_address.clone().filter(|_| is_able) else { continue };
         let node = Node { name, address };

@@ -72,7 +72,7 @@ async fn fetch(app: &AppState, spec: &JobSpec) -> Result<bytes::Bytes, String> {
     let response = download::file_at(app, &spec.program, &spec.jar_file).await;
     let body = response.map_err(|error| error.to_string())?.into_body();
     let jar = axum::body::to_bytes(body, Script::MAX_JAR_BYTES).await;
-    jar.map_err(|error| format!("failed to download package {}: {error}", spec.program.unit))
+    jar.map_err(|error| format!("failed to download package {}: {error}", spec.program.id))
 }
 
 fn unified_diff(old: &str, new: &str) -> String {

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use kv_client::TypedKey;
 use records::keys::{
-    DeploymentKey, FlinkJobKey, JarKey, JobKey, NameKey, RunKey, RunTokenKey, ScheduleKey, SecretGrantKey,
-    SecretKey, UnitKey,
+    DeploymentKey, FlinkJobKey, JarKey, JobKey, NameKey, PackageKey, RunKey, RunTokenKey, ScheduleKey,
+    SecretGrantKey, SecretKey,
 };
 use records::owner_rights::state::{self, ReadsState};
 use records::ownership::{Actor, Owned, OwnedKey, TEAM_PREFIX, Transferable, job_scope, team_owner};
 use records::packages::is_named_for;
-use records::record::{Job, RunTemplate, Secret, TaskManager, UnitOrigin};
+use records::record::{Job, PackageOrigin, RunTemplate, Secret, TaskManager};
 use records::rights::{Names, names_scope};
 use records::secrets::original_name;
 use records::teams::{self, Teams, Transfer, find};
@@ -97,7 +97,7 @@ pub(crate) async fn first_owned(
         first::<SecretKey>(reader, team, |key, _| original_name(&key.name) == key.name).await?,
         first::<JarKey>(reader, team, |_, _| true).await?,
         first::<JobKey>(reader, team, |_, job| is_private || !job.state.is_terminal()).await?,
-        first::<UnitKey>(reader, team, |_, _| true).await?,
+        first::<PackageKey>(reader, team, |_, _| true).await?,
     ];
     let found = found.into_iter().flatten().next();
     if found.is_some() || !is_private {
@@ -125,7 +125,8 @@ pub(crate) async fn transfer(
     run.hand_over::<DeploymentKey>("deployments", |_, record| transfer.takes(record)).await?;
     run.hand_over::<ScheduleKey>("schedules", |_, record| transfer.takes(record)).await?;
     run.hand_over::<JarKey>("jars", |_, record| transfer.takes(record)).await?;
-    run.hand_over::<UnitKey>("packages", |key, record| transfer.takes_package(&key.unit, record)).await?;
+    run.hand_over::<PackageKey>("packages", |key, record| transfer.takes_package(&key.package, record))
+        .await?;
     let keeps_name = |key: &NameKey| key.lower.starts_with("cp-") && !from.starts_with(TEAM_PREFIX);
     run.hand_over::<NameKey>("", |key, record| transfer.takes(record) && !keeps_name(key)).await?;
     run.hand_over::<FlinkJobKey>("jobs", |_, record| transfer.takes(record)).await?;
@@ -167,13 +168,14 @@ pub(crate) async fn hand_over_job(app: &AppState, id: &JobId, team: &str) -> Res
     Box::pin(run.withdraw_state(team)).await?;
     let jobs = BTreeSet::from_iter(task_managers.into_iter().map(|key| key.job).chain([id.clone()]));
     let Some(program) = job.spec.jar_package() else { return Ok(()) };
-    let program = [UnitKey::new(&program.unit)];
-    let with_pins = |scope: Scope, key: &UnitKey| scope.and_key(key).and_references(&key.unit);
+    let program = [PackageKey::new(&program.id)];
+    let with_pins = |scope: Scope, key: &PackageKey| scope.and_key(key).and_references(&key.package);
     run.commit(&program, with_pins, |view, keys| transfer.hand_over_unshared(view, keys, &jobs)).await?;
     let [program] = program;
     let package = app.fresh(Scope::default().and_key(&program)).await?.readable(&program)?;
-    if package.is_some_and(|package| package.origin == UnitOrigin::Private && package.team() == Some(team)) {
-        run.hand_over_keys(&[NameKey::of(&program.unit.name)], |_, _| true).await?;
+    if package.is_some_and(|package| package.origin == PackageOrigin::Private && package.team() == Some(team))
+    {
+        run.hand_over_keys(&[NameKey::of(&program.package.name)], |_, _| true).await?;
     }
     Ok(())
 }
@@ -189,13 +191,13 @@ pub(crate) async fn hand_over_files(
     if object.team().is_some() || actor.name() == Some(user) {
         return Ok(());
     }
-    let files = run.spec.class_path.iter().filter(|package| is_named_for(&package.unit, user));
-    let units = BTreeSet::from_iter(files.chain(run.spec.jar_package()).map(|package| &package.unit));
-    let keys = Vec::from_iter(units.into_iter().map(UnitKey::new));
+    let files = run.spec.class_path.iter().filter(|package| is_named_for(&package.id, user));
+    let packages = BTreeSet::from_iter(files.chain(run.spec.jar_package()).map(|package| &package.id));
+    let keys = Vec::from_iter(packages.into_iter().map(PackageKey::new));
     let transfer = Transfer::to_user(user);
     Run::new(app, &transfer)
-        .hand_over_keys(&keys, |_, unit| {
-            unit.origin == UnitOrigin::Private && unit.owned_by() == actor.name()
+        .hand_over_keys(&keys, |_, package_record| {
+            package_record.origin == PackageOrigin::Private && package_record.owned_by() == actor.name()
         })
         .await
 }

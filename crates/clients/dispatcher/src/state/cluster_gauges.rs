@@ -13,10 +13,10 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
 use records::deployments::Status;
-use records::frozen::refuse_if_frozen;
+use records::frozen::reject_if_frozen;
 use records::health::{Observed, Reason, odd_hosts};
 use records::keys::{
-    CopyKey, DeploymentKey, FrozenKey, JobCancelKey, JobOwnerKey, NodeKey, ScheduleKey, UnitKey,
+    CopyKey, DeploymentKey, FrozenKey, JobCancelKey, JobOwnerKey, NodeKey, PackageKey, ScheduleKey,
 };
 use records::record::JobState;
 use records::{Changes, JobId, Parsed, Rejection, Scope, View, live, nodes, packages};
@@ -35,7 +35,7 @@ type Gauge = (&'static str, &'static str);
 
 const FROZEN: Gauge = ("metastore_cluster_frozen", "1 from a restore until the cluster is unfrozen");
 const NODES: Gauge = ("metastore_cluster_nodes", "Dispatchers and nodes, by state");
-const SERVER_NODES: Gauge = ("metastore_cluster_server_nodes", "Registered processes that run jobs");
+const JOB_NODES: Gauge = ("metastore_cluster_server_nodes", "Registered processes that run jobs");
 const SLOTS: Gauge = ("metastore_cluster_slots", "Slots of the registered nodes, by state");
 const JOBS: Gauge = ("metastore_cluster_jobs", "Jobs that have not ended, by state");
 const RUNS_WAITING: Gauge = ("metastore_cluster_runs_waiting", "Runs whose job is not created yet");
@@ -56,7 +56,7 @@ const GAUGES: [Gauge; 11] = [
     DEPLOYMENTS,
     FROZEN,
     NODES,
-    SERVER_NODES,
+    JOB_NODES,
     SLOTS,
     JOBS,
     RUNS_WAITING,
@@ -173,26 +173,27 @@ fn of_nodes(view: &View) -> Result<Vec<Sample>, Rejection> {
     let (alive, departed) = (nodes::live(view)?, nodes::departed(view)?);
     let stopped = departed.iter().filter(|(_, seen)| seen.stopped).count();
     Ok(vec![
-        (FROZEN, None, refuse_if_frozen(view).is_err().into()),
+        (FROZEN, None, reject_if_frozen(view).is_err().into()),
         (NODES, Some("alive"), alive.len() as i64),
         (NODES, Some("stopped"), stopped as i64),
         (NODES, Some("lost"), (departed.len() - stopped) as i64),
-        (SERVER_NODES, None, alive.iter().filter(|(_, node)| node.is_server()).count() as i64),
+        (JOB_NODES, None, alive.iter().filter(|(_, node)| node.runs_jobs()).count() as i64),
     ])
 }
 
 /// The counts of packages, which are read again only after a change, because a cluster may have thousands.
 #[derive(Default)]
 struct PackageCounts {
-    changes: (Changes<UnitKey>, Changes<CopyKey>, Changes<NodeKey>),
+    changes: (Changes<PackageKey>, Changes<CopyKey>, Changes<NodeKey>),
     counts: Option<[Sample; 6]>,
 }
 
 impl PackageCounts {
     fn at(&mut self, view: &View) -> Result<[Sample; 6], Rejection> {
-        let (units, copies, nodes) = &mut self.changes;
-        let changes =
-            units.keys_since(view).len() + copies.keys_since(view).len() + nodes.keys_since(view).len();
+        let (package_records, copies, nodes) = &mut self.changes;
+        let changes = package_records.keys_since(view).len()
+            + copies.keys_since(view).len()
+            + nodes.keys_since(view).len();
         self.counts.take_if(|_| changes > 0);
         if let Some(counts) = self.counts {
             return Ok(counts);

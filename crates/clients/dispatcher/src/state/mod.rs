@@ -35,9 +35,9 @@ use flink_api::cluster::Cluster;
 use kv_client::{Kv, KvError, Revisioned, Snapshot, Stored};
 use kv_types::{KeyRange, Op, OpReply, RangeReply, RangeRequest, Txn};
 use records::audience::Audience;
-use records::frozen::refuse_if_frozen;
+use records::frozen::reject_if_frozen;
 use records::keys::FrozenKey;
-use records::nodes::{is_draining, live_servers};
+use records::nodes::{is_draining, live_nodes};
 use records::record::Node;
 use records::{Committed, Failure, Plan, Rejection, Scope, View, commit, commit_from_guess};
 use server_runtime::Rounds;
@@ -241,22 +241,21 @@ impl AppState {
 
     /// Returns the live nodes in random order. Drained nodes come later, and those with a full disk last.
     /// A dispatcher that is cut off from them fails at once, instead of timing out on each.
-    pub(crate) async fn live_servers(&self) -> Result<Vec<(String, Stored<Node>)>, ApiError> {
+    pub(crate) async fn live_nodes(&self) -> Result<Vec<(String, Stored<Node>)>, ApiError> {
         let view = self.fresh(Scope::registration()).await?;
         // No node can register then, and the advice to start one would be wrong.
-        refuse_if_frozen(&view)?;
+        reject_if_frozen(&view)?;
         if let Some(reason) = reach::cut_off(&view, &self.options.node_name) {
             return Err(error::unavailable(reason).into());
         }
-        let mut servers: Vec<_> =
-            live_servers(&view)?.into_iter().map(|(of, node)| (of.node, node)).collect();
-        for i in (1..servers.len()).rev() {
-            servers.swap(i, rand::random_range(0..=i));
+        let mut nodes: Vec<_> = live_nodes(&view)?.into_iter().map(|(of, node)| (of.node, node)).collect();
+        for i in (1..nodes.len()).rev() {
+            nodes.swap(i, rand::random_range(0..=i));
         }
-        servers.sort_by_cached_key(|(name, node)| {
+        nodes.sort_by_cached_key(|(name, node)| {
             (node.disk_problem().is_some(), is_draining(&view, name).unwrap_or(false))
         });
-        Ok(servers)
+        Ok(nodes)
     }
 
     /// Returns the current session. Fails with 503 while this dispatcher is not registered.
@@ -273,13 +272,13 @@ impl AppState {
             async { drop(tokio::time::timeout(SESSION_WAIT, session.wait_for(Option::is_some)).await) };
         // Only an operator can end a freeze, and the client would time out before it learns of it.
         let freeze = async {
-            refuse_if_frozen(&View::load(&*self.kv, Scope::default().and_all::<FrozenKey>()).await.ok()?)
+            reject_if_frozen(&View::load(&*self.kv, Scope::default().and_all::<FrozenKey>()).await.ok()?)
                 .err()
         };
         tokio::select! {
             biased;
             () = registered => self.session(),
-            Some(rejection) = freeze => Err(error::of_refusal(&rejection)),
+            Some(rejection) = freeze => Err(error::of_rejection(&rejection)),
         }
     }
 

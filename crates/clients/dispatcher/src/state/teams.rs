@@ -8,9 +8,9 @@ use kv_types::{KeyValue, RangeRequest};
 use parking_lot::Mutex;
 use records::keys::TeamKey;
 use records::ownership::Actor;
-use records::record::Unit;
+use records::record::Package;
 use records::teams::{self, Teams};
-use records::{Rejection, UnitId, View, private_files};
+use records::{PackageId, Rejection, View, private_files};
 use tokio::time::Instant;
 
 use super::{AppState, Freshness, with_deadline};
@@ -97,11 +97,11 @@ impl AppState {
     pub(crate) fn check_package_readable(
         &self,
         actor: &Actor,
-        unit: &UnitId,
-        package: &Unit,
+        package_id: &PackageId,
+        package: &Package,
     ) -> Result<(), ApiError> {
         let cache = self.mirror.views().borrow().clone();
-        private_files::check_readable(&cache, unit, package, actor).map_err(not_owner)
+        private_files::check_readable(&cache, package_id, package, actor).map_err(not_owner)
     }
 
     /// Removes from a view what this state's user may not read.

@@ -2,7 +2,7 @@
 
 use kv_client::TypedKey as _;
 use records::View;
-use records::keys::UnitKey;
+use records::keys::PackageKey;
 use serde_json::json;
 
 use crate::maintenance::{RealNode, flip_bit, real_node, start_dispatchers};
@@ -26,9 +26,9 @@ async fn submit(cluster: &Cluster, trigger: &str) {
 }
 
 fn only_package(cluster: &Cluster) -> String {
-    let mut packages = View::from(cluster.kv.snapshot()).keys::<UnitKey>().unwrap();
+    let mut packages = View::from(cluster.kv.snapshot()).keys::<PackageKey>().unwrap();
     assert_eq!(packages.len(), 1, "{packages:?}");
-    packages.remove(0).unit.name
+    packages.remove(0).package.name
 }
 
 fn is_intact(node: &RealNode, package: &str) -> bool {
@@ -47,7 +47,7 @@ async fn a_run_does_not_share_a_jar_whose_copies_are_damaged_and_its_upload_repa
             flip_bit(&node.jar(&package));
         }
         submit(&cluster, "second").await;
-        assert_eq!(cluster.count(UnitKey::PREFIX), 2, "the JAR is stored again");
+        assert_eq!(cluster.count(PackageKey::PREFIX), 2, "the JAR is stored again");
         cluster.until_true(|| async { nodes.iter().all(|node| is_intact(node, &package)) }).await;
         for node in &nodes {
             node.stop().await;

@@ -1,9 +1,9 @@
 //! Tests runs with several packages on their class path: how versions are resolved at admission, recorded and shown. Also
 //! tests invalid package names, the warning about a single copy, and the collection of unused manifests.
 
-use records::keys::{JobKey, ManifestKey, UnitKey};
+use records::keys::{JobKey, ManifestKey, PackageKey};
 use records::record::{Manifest, ManifestFile};
-use records::{JobId, Scope, TxnBuilder, UnitId, View, commit};
+use records::{JobId, PackageId, Scope, TxnBuilder, View, commit};
 use serde_json::{Value, json};
 
 use crate::support::fake_node::RUNS_FOREVER;
@@ -53,7 +53,7 @@ async fn latest_is_resolved_once_at_admission_and_recorded() {
     let job: JobId = job.parse().unwrap();
     let view = View::load(&cluster.kv, Scope::default().and_job(&job)).await.unwrap();
     let spec = view.get(&JobKey::new(&job)).unwrap().unwrap().value.spec;
-    let class_path: Vec<String> = spec.class_path.iter().map(|package| package.unit.to_string()).collect();
+    let class_path: Vec<String> = spec.class_path.iter().map(|package| package.id.to_string()).collect();
     assert_eq!(json!(class_path), resolved, "a restart of the job must use the same versions");
     run(&cluster, "T2", &jar, "packages", &wanted).await;
     assert_eq!(packages_of(&cluster, "T2").await, json!(["lib:1.11.0", "other:1.0.0"]));
@@ -172,13 +172,13 @@ async fn a_manifest_that_no_package_refers_to_is_collected() {
     create(&cluster, "lib/1.0.0").await;
     // Make the package and the manifest `held` refer to each other.
     put_manifest(&cluster, "held", "lib:1.0.0").await;
-    let key = UnitKey::new(&UnitId::new("lib", "1.0.0").unwrap());
+    let key = PackageKey::new(&PackageId::new("lib", "1.0.0").unwrap());
     let scope = Scope::default().and_key(&key);
     commit(&cluster.kv, &scope, |view| {
         let found = view.get(&key)?.expect("the package exists");
-        let mut unit = found.value.clone();
-        unit.manifest = Some("held".into());
-        Ok(TxnBuilder::new().if_unchanged(&key, &found).put(&key, &unit).returning(()))
+        let mut package = found.value.clone();
+        package.manifest = Some("held".into());
+        Ok(TxnBuilder::new().if_unchanged(&key, &found).put(&key, &package).returning(()))
     })
     .await
     .unwrap();

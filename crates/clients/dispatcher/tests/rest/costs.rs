@@ -3,7 +3,7 @@
 use kv_client::TypedKey as _;
 use kv_types::{KeyRange, Op};
 use records::View;
-use records::keys::{ManifestKey, PinKey, UnitKey};
+use records::keys::{ManifestKey, PackageKey, PinKey};
 use serde_json::json;
 
 use crate::support::http::Part;
@@ -22,14 +22,14 @@ async fn waiting_runs_with_the_same_attached_jar_share_a_package_until_the_last_
         // A read barrier: `GET /nodes` waits until the watch cache has this run's package, so the next run can share it.
         assert_eq!(cluster.get(D1, "/nodes").await.status, 200);
     }
-    assert_eq!(cluster.count(UnitKey::PREFIX), 1, "one package");
+    assert_eq!(cluster.count(PackageKey::PREFIX), 1, "one package");
     assert_eq!(cluster.count(PinKey::PREFIX), 3, "one pin for each run");
     // A pin keeps a package for one job. Cancel the jobs one by one: the package stays READY until the last has ended.
-    for (PinKey { unit, job }, _) in View::from(cluster.kv.snapshot()).all::<PinKey>().unwrap() {
-        assert_eq!(cluster.get(D1, &format!("/icp/{}/1", unit.name)).await.json["status"], "READY");
+    for (PinKey { package, job }, _) in View::from(cluster.kv.snapshot()).all::<PinKey>().unwrap() {
+        assert_eq!(cluster.get(D1, &format!("/icp/{}/1", package.name)).await.json["status"], "READY");
         assert_eq!(cluster.send(D1, "PATCH", &format!("/jobs/{job}"), &[], Vec::new()).await.status, 202);
     }
-    cluster.until_true(|| async { cluster.count(UnitKey::PREFIX) == 0 }).await;
+    cluster.until_true(|| async { cluster.count(PackageKey::PREFIX) == 0 }).await;
     cluster.stop().await;
 }
 

@@ -2,7 +2,7 @@
 
 use kv_client::TypedKey as _;
 use kv_types::{Op, Txn};
-use records::keys::UnitKey;
+use records::keys::PackageKey;
 use serde_json::{Value, json};
 
 use crate::maintenance::{create, real_node, start_dispatchers};
@@ -73,6 +73,6 @@ async fn the_package_of_a_deleted_jar_stays_ready_for_as_long_as_a_schedule_hold
     assert_eq!(cluster.get(D1, "/icp").await.json["packages"][0]["status"], "READY");
     apply(&cluster, "/schedules/nightly", &schedule).await;
     assert_eq!(cluster.delete(D1, "/schedules/nightly").await.status, 200);
-    cluster.until_true(|| async { cluster.count(UnitKey::PREFIX) == 0 }).await;
+    cluster.until_true(|| async { cluster.count(PackageKey::PREFIX) == 0 }).await;
     cluster.stop().await;
 }

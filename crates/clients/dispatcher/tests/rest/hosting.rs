@@ -14,7 +14,7 @@ async fn start_hosting() -> (Cluster, tempfile::TempDir) {
 }
 
 #[tokio::test]
-async fn a_hosting_dispatcher_is_also_a_server_node() {
+async fn a_hosting_dispatcher_is_also_a_node() {
     let (cluster, _directory) = start_hosting().await;
     let nodes = cluster.get(D1, "/nodes").await;
     let node = &nodes.json["nodes"][0];

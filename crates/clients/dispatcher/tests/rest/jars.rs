@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use records::keys::{NodeKey, UnitKey};
+use records::keys::{NodeKey, PackageKey};
 use records::nodes::{Register, register};
 use records::record::{Fault, Node, Role};
-use records::{Scope, UnitId, View, commit};
+use records::{PackageId, Scope, View, commit};
 use serde_json::json;
 
 use crate::support::fake_node::{FINISHES, run_body};
@@ -14,7 +14,7 @@ use crate::support::http::Part;
 use crate::support::{Cluster, D1, D2, NO_BODY, Slots, hello_jar};
 
 #[tokio::test]
-async fn without_a_server_node_an_upload_is_503_and_says_what_to_do() {
+async fn without_a_node_an_upload_is_503_and_says_what_to_do() {
     let cluster = Cluster::with_dispatchers(1).await;
     let jar = hello_jar();
     let response = cluster.post_multipart(D1, "/jars/upload", &[Part::file("f", "x.jar", &jar)]).await;
@@ -176,12 +176,12 @@ async fn a_jar_package_without_a_jar_id_is_garbage_collected() {
     cluster.kv.apply_txn(&txn).unwrap();
     let state = |jar: &str| {
         // The JAR id is `<uuid>_NAME`, and its package is `jar-<uuid>:1`.
-        let unit = UnitId::new(&format!("jar-{}", jar.split('_').next().unwrap()), "1").unwrap();
+        let package = PackageId::new(&format!("jar-{}", jar.split('_').next().unwrap()), "1").unwrap();
         let cluster = &cluster;
         async move {
-            let scope = Scope::package(&unit);
+            let scope = Scope::package(&package);
             let view = records::View::load(&cluster.kv, scope).await.unwrap();
-            let found = view.get(&UnitKey::new(&unit)).unwrap();
+            let found = view.get(&PackageKey::new(&package)).unwrap();
             found.map(|found| format!("{:?}", found.state))
         }
     };

@@ -29,7 +29,7 @@ async fn a_job_waits_until_its_lost_package_has_a_copy_again() {
     kv.lease_keep_alive(lease).await.unwrap();
     let (key, copy) = view.all::<CopyKey>().unwrap().remove(0);
     // The upload created the only copy of the JAR's package. Reporting that copy as failed loses the package.
-    let report = CopyReport { unit: key.unit, op: copy.op.clone(), me: me.clone(), for_job: None };
+    let report = CopyReport { package: key.package, op: copy.op.clone(), me: me.clone(), for_job: None };
     let all = Scope::everything();
     let epoch = commit(kv, &all, |view| claim(view, &job, &me, lease)).await.unwrap().result;
     commit(kv, &all, |view| failed(view, &report, "no source")).await.unwrap();
@@ -41,7 +41,7 @@ async fn a_job_waits_until_its_lost_package_has_a_copy_again() {
     .await
     .unwrap();
 
-    let reason = format!("no live node has package {}", report.unit);
+    let reason = format!("no live node has package {}", report.package);
     let waiting = cluster.until(|| async {
         let found = load().await.get(&JobKey::new(&job)).unwrap()?;
         found.waiting.as_ref()?.starts_with(&reason).then_some(found)

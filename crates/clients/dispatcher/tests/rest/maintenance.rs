@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::routing::{get, post};
-use jobmaster::{HostConfig, Node, NodeOptions};
+use jobmaster::{Node, NodeConfig, NodeOptions};
 use records::nodes::{Register, register};
 use records::packages::{CopyReport, Remove, present, remove};
 use records::record::{Node as NodeRecord, Role};
-use records::{Scope, UnitId, commit};
+use records::{PackageId, Scope, commit};
 use serde_json::{Value, json};
 use server_runtime::{ByteSize, Shutdown};
 
@@ -44,12 +44,12 @@ pub(crate) async fn real_node(cluster: &Cluster, dir: &Path, name: &str) -> Real
     let options = NodeOptions {
         name: name.into(),
         slots: 2,
-        host: HostConfig {
+        config: NodeConfig {
             work_dir: work_dir.clone(),
             listen_node: Some(testkit::own_port()),
             java: "/no/such/java".into(),
             min_free: ByteSize(0),
-            ..HostConfig::default()
+            ..NodeConfig::default()
         },
         ..NodeOptions::default()
     };
@@ -126,10 +126,10 @@ async fn register_fake_holder(cluster: &Cluster, address: String) {
     let request = Register { name: "zz".into(), node, lease };
     let me =
         commit(&cluster.kv, &Scope::registration(), |view| register(view, &request)).await.unwrap().result;
-    let unit = UnitId::new("lib", "1.0.0").unwrap();
-    let scope = Scope::package(&unit);
+    let package = PackageId::new("lib", "1.0.0").unwrap();
+    let scope = Scope::package(&package);
     let op = cluster.get(D1, "/icp/lib/1.0.0").await.json["op"].as_str().unwrap().to_owned();
-    let report = CopyReport { unit, op, me, for_job: None };
+    let report = CopyReport { package, op, me, for_job: None };
     let package_bytes = 6;
     commit(&cluster.kv, &scope, |view| present(view, &report, package_bytes)).await.unwrap();
 }
@@ -190,9 +190,9 @@ async fn a_check_fails_if_the_package_changes_meanwhile() {
     let kv = cluster.kv.clone();
     // The fake holder removes the package while it handles the dispatcher's request to verify its copy.
     let verify = move || async move {
-        let unit = UnitId::new("lib", "1.0.0").unwrap();
-        let removal = Remove { unit: unit.clone(), op: None, reason: "meanwhile".into() };
-        commit(&kv, &Scope::package(&unit), |view| remove(view, &removal)).await.unwrap();
+        let package = PackageId::new("lib", "1.0.0").unwrap();
+        let removal = Remove { package: package.clone(), op: None, reason: "meanwhile".into() };
+        commit(&kv, &Scope::package(&package), |view| remove(view, &removal)).await.unwrap();
         Json(json!({ "op": "x", "files": 2, "rows": [], "left_off": 0, "repair": null }))
     };
     let app = axum::Router::new()

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use dispatcher::{Dispatcher, DispatcherOptions};
-use jobmaster::HostConfig;
+use jobmaster::NodeConfig;
 use serde_json::json;
 
 use crate::support::{Cluster, D1, D2, Slots};
@@ -92,7 +92,7 @@ fn an_invalid_url_is_rejected_with_its_config_key() {
             public_url: public.into(),
             ..Default::default()
         };
-        let found = Dispatcher::check(&options, &HostConfig::default()).unwrap_err().to_string();
+        let found = Dispatcher::check(&options, &NodeConfig::default()).unwrap_err().to_string();
         assert!(found.starts_with(error), "{found}");
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use client_runtime::session::Registration;
 use dispatcher::{Dispatcher, DispatcherOptions};
-use jobmaster::HostConfig;
+use jobmaster::NodeConfig;
 use kv_client::{Kv as _, MemKv, TypedKey as _};
 use kv_types::PutRequest;
 use records::frozen::unfreeze;
@@ -49,10 +49,10 @@ async fn a_dispatcher_takes_no_lease_while_frozen_and_registers_right_after_the_
         if !runs_node {
             disable_node(&mut options);
         }
-        let host = HostConfig {
+        let host = NodeConfig {
             work_dir: dir.path().join(name).join("work"),
             listen_node: Some(testkit::own_port()),
-            ..HostConfig::default()
+            ..NodeConfig::default()
         };
         dispatchers.push(Dispatcher::start(kv.clone(), options, host, shutdown.clone()).await.unwrap());
     }

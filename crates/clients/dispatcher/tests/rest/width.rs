@@ -4,7 +4,7 @@
 use kv_client::testing::faulty::Faulty;
 use kv_client::{Kv as _, TypedKey as _};
 use kv_types::{Op, OpReply, RangeRequest, Txn};
-use records::keys::{CopyKey, NodeKey, UnitKey};
+use records::keys::{CopyKey, NodeKey, PackageKey};
 use records::packages::{ASSIGNED, CopyReport, failed, notice_key, present};
 use records::record::CopyState;
 use records::{Scope, View, commit};
@@ -88,11 +88,11 @@ async fn a_failed_fetch_is_reassigned_when_a_source_returns_and_a_dead_nodes_not
     cluster.upload().await;
     let n2 = cluster.add_non_claiming_node("n2", Slots(0)).await;
     let load = || async { View::load(kv, all.clone()).await.unwrap() };
-    let (UnitKey { unit }, package) = load().await.all::<UnitKey>().unwrap().remove(0);
-    let report = |me| CopyReport { unit: unit.clone(), op: package.op.clone(), me, for_job: None };
+    let (PackageKey { package: package_id }, package) = load().await.all::<PackageKey>().unwrap().remove(0);
+    let report = |me| CopyReport { package: package_id.clone(), op: package.op.clone(), me, for_job: None };
     let until_n2_is_assigned = || {
         cluster.until(|| async {
-            let copy = load().await.get(&CopyKey::new(&unit, &"n2".into())).unwrap()?;
+            let copy = load().await.get(&CopyKey::new(&package_id, &"n2".into())).unwrap()?;
             (copy.state == CopyState::Fetching && copy.incarnation == ASSIGNED).then_some(())
         })
     };

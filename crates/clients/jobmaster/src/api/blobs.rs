@@ -17,7 +17,7 @@ use tokio_util::io::ReaderStream;
 
 use crate::api::error::{ApiError, bad_request, disk_failed, no_upload, not_found};
 use crate::blocking::blocking;
-use crate::state::Host;
+use crate::state::NodeState;
 
 /// Bytes read from a file at a time.
 const CHUNK_BYTES: usize = 64 * 1024;
@@ -33,59 +33,59 @@ fn busy(holders: &[String]) -> Response {
 /// Handles `GET /blobs/{hash}`, with an optional range. A large file is served to only two nodes at a time. Further
 /// nodes are redirected to those two, so that a package spreads as a tree.
 pub(crate) async fn blob(
-    State(host): State<Arc<Host>>,
+    State(node): State<Arc<NodeState>>,
     Path(digest): Path<String>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let digest: Digest = digest.parse().map_err(bad_request)?;
-    let file = open_blob(&host, digest).await?;
-    serve(&host, digest, file, &headers).await
+    let file = open_blob(&node, digest).await?;
+    serve(&node, digest, file, &headers).await
 }
 
 /// Handles `GET /uploads/{op}`: lists how many bytes of each file this node has received, for the create's standby.
 pub(crate) async fn received(
-    State(host): State<Arc<Host>>,
+    State(node): State<Arc<NodeState>>,
     Path(op): Path<String>,
 ) -> Result<Response, ApiError> {
-    let upload = host.uploads.get(&op).ok_or_else(|| no_upload(&op))?;
+    let upload = node.uploads.get(&op).ok_or_else(|| no_upload(&op))?;
     Ok(axum::Json(blocking(move || upload.progress()).await).into_response())
 }
 
 /// Handles `GET /uploads/{op}/{hash}`, with an optional range: serves what this node has received of a file.
 pub(crate) async fn received_bytes(
-    State(host): State<Arc<Host>>,
+    State(node): State<Arc<NodeState>>,
     Path((op, digest)): Path<(String, String)>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let digest: Digest = digest.parse().map_err(bad_request)?;
-    let upload = host.uploads.get(&op).ok_or_else(|| no_upload(&op))?;
+    let upload = node.uploads.get(&op).ok_or_else(|| no_upload(&op))?;
     let partial = match upload.part(&digest) {
         Some(part) => File::open(part).await.ok(),
         None => None,
     };
     let file = match partial {
         Some(file) => file,
-        None => open_blob(&host, digest).await?,
+        None => open_blob(&node, digest).await?,
     };
-    serve(&host, digest, file, &headers).await
+    serve(&node, digest, file, &headers).await
 }
 
-async fn open_blob(host: &Host, digest: Digest) -> Result<File, ApiError> {
-    let path = host.on_disk(move |store| store.blob(&digest)).await;
+async fn open_blob(node: &NodeState, digest: Digest) -> Result<File, ApiError> {
+    let path = node.on_disk(move |store| store.blob(&digest)).await;
     let path = path.ok_or_else(|| not_found(format!("no file with hash {digest} is on this node")))?;
     File::open(path).await.map_err(disk_failed)
 }
 
 /// Responds with the bytes that the file has now, or with the requested range of them.
 async fn serve(
-    host: &Host,
+    node: &NodeState,
     digest: Digest,
     mut file: File,
     headers: &HeaderMap,
 ) -> Result<Response, ApiError> {
     let size = file.metadata().await.map_err(disk_failed)?.len();
     if size >= FAN_OUT_MIN_BYTES
-        && let Some(holders) = host.given.others(digest, headers)
+        && let Some(holders) = node.given.others(digest, headers)
     {
         return Ok(busy(&holders));
     }
@@ -95,7 +95,7 @@ async fn serve(
     };
     let start = from.unwrap_or(0);
     file.seek(SeekFrom::Start(start)).await.map_err(disk_failed)?;
-    let sent = host.metrics.blob_bytes.clone();
+    let sent = node.metrics.blob_bytes.clone();
     let chunks = ReaderStream::with_capacity(file.take(size - start), CHUNK_BYTES);
     let body = Body::from_stream(chunks.inspect_ok(move |chunk| {
         sent.inc_by(chunk.len() as u64);

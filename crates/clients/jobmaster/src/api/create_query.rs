@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use client_runtime::node_api::actor_from_query;
-use records::UnitId;
+use records::PackageId;
 use records::ownership::Actor;
 use records::packages::Targets;
-use records::record::{Policy, UnitOrigin};
+use records::record::{PackageOrigin, Policy};
 use serde::Deserialize;
 
 use crate::api::error::{ApiError, bad_request};
@@ -34,11 +34,11 @@ impl PutQuery {
     }
 
     /// Validates the query and converts it to a create request.
-    pub(crate) fn create(self, unit: UnitId, declared_bytes: u64) -> Result<Create, ApiError> {
+    pub(crate) fn create(self, package: PackageId, declared_bytes: u64) -> Result<Create, ApiError> {
         let origin = match self.origin.as_deref() {
-            None | Some("icp") => UnitOrigin::Icp,
-            Some("jar") => UnitOrigin::Jar,
-            Some("private") => UnitOrigin::Private,
+            None | Some("icp") => PackageOrigin::Icp,
+            Some("jar") => PackageOrigin::Jar,
+            Some("private") => PackageOrigin::Private,
             Some(other) => {
                 return Err(bad_request(format!("invalid origin={other}: expected icp, jar or private")));
             }
@@ -57,7 +57,7 @@ impl PutQuery {
         if let Some(request) = &self.request {
             check_request(request)?;
         }
-        Ok(Create { unit, origin, targets, policy, timeout, declared_bytes, request: self.request })
+        Ok(Create { package, origin, targets, policy, timeout, declared_bytes, request: self.request })
     }
 }
 

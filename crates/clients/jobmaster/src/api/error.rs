@@ -55,7 +55,7 @@ impl From<CreateError> for ApiError {
     fn from(error: CreateError) -> Self {
         let text = reason_of(&error);
         match error {
-            CreateError::Refused(rejection) => rejection.into(),
+            CreateError::Rejected(rejection) => rejection.into(),
             CreateError::Received(ReceiveError::Store(error)) => match error.code() {
                 "BAD_PATH" | "LIMIT" => Self(StatusCode::BAD_REQUEST, "BAD_REQUEST", text),
                 "ENOSPC" => Self(StatusCode::INSUFFICIENT_STORAGE, "ENOSPC", text),
@@ -98,7 +98,7 @@ pub(crate) fn disk_failed(error: impl std::fmt::Display) -> ApiError {
 impl From<EnsureError> for ApiError {
     fn from(error: EnsureError) -> Self {
         match error {
-            EnsureError::Refused(rejection) => rejection.into(),
+            EnsureError::Rejected(rejection) => rejection.into(),
             EnsureError::Failed(error) => error.into(),
         }
     }

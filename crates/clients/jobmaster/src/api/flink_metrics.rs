@@ -11,15 +11,15 @@ use records::JobId;
 use crate::api::error::ApiError;
 use crate::blocking::blocking;
 use crate::engine::flink::application::metrics;
-use crate::state::Host;
+use crate::state::NodeState;
 
 /// Responds with 204 if the process has no reporter.
 pub(super) async fn report(
-    State(host): State<Arc<Host>>,
+    State(node): State<Arc<NodeState>>,
     Path((job, attempt)): Path<(String, u32)>,
 ) -> Result<Response, ApiError> {
     let job: JobId = job.parse().map_err(ApiError::from)?;
-    let dir = AttemptDir::at(host.jobs_dir.join(job.as_str()).join(attempt.to_string()));
+    let dir = AttemptDir::at(node.jobs_dir.join(job.as_str()).join(attempt.to_string()));
     match blocking(move || metrics::read(&dir)).await {
         Ok(Some(report)) => Ok(report.into_response()),
         Ok(None) => Ok(StatusCode::NO_CONTENT.into_response()),

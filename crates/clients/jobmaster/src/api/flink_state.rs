@@ -19,7 +19,7 @@ use crate::api::error::{ApiError, disk_failed};
 use crate::blocking::blocking;
 use crate::flink_state::{StateDir, start::inspect};
 use crate::sandbox::state::StateAccess;
-use crate::state::Host;
+use crate::state::NodeState;
 
 /// How long a listing waits for earlier ones. A deletion never waits, so that it follows its decision closely.
 const QUEUE_WAIT: Duration = Duration::from_secs(40);
@@ -38,23 +38,23 @@ const SEARCH_DEADLINE: Duration = Duration::from_secs(5);
 static INSPECTIONS: Semaphore = Semaphore::const_new(8);
 
 pub(super) async fn start(
-    State(host): State<Arc<Host>>,
+    State(node_state): State<Arc<NodeState>>,
     Json(query): Json<StartQuery>,
 ) -> Result<Json<StartReport>, ApiError> {
-    let Some(node) = host.applications.clone() else {
+    let Some(node) = node_state.applications.clone() else {
         return Err(Rejection::wrong_state("it has no engine.flink.state-dir").into());
     };
-    if let Some(problem) = host.mounts.problem() {
+    if let Some(problem) = node_state.mounts.problem() {
         return Err(disk_failed(problem));
     }
-    let end = host.shutdown.token().child_token();
+    let end = node_state.shutdown.token().child_token();
     let _on_return = end.clone().drop_guard();
     let inspected = async {
         let permit = INSPECTIONS.acquire().await;
         blocking(move || {
-            let (_permit, options, installations) = (permit, &host.options, &node.installations);
+            let (_permit, options, installations) = (permit, &node_state.options, &node.installations);
             let access = StateAccess::new(
-                &options.host,
+                &options.config,
                 options.sandbox.level.as_ref(),
                 installations.local_state_dir(),
             );
@@ -72,10 +72,10 @@ pub(super) async fn start(
 }
 
 pub(super) async fn occupied(
-    State(host): State<Arc<Host>>,
+    State(node_state): State<Arc<NodeState>>,
     Json(query): Json<OccupancyQuery>,
 ) -> Result<Json<bool>, ApiError> {
-    let root = host.applications.as_ref().and_then(|node| node.installations.local_state_dir());
+    let root = node_state.applications.as_ref().and_then(|node| node.installations.local_state_dir());
     let inspected = async {
         let permit = INSPECTIONS.acquire().await;
         // The first application creates the state directory.
@@ -88,7 +88,7 @@ pub(super) async fn occupied(
             let _permit = permit;
             storage.is_occupied(&query.directory)
         };
-        on_storage(&host, None, inspect).await.map(|(_, is_occupied)| is_occupied)
+        on_storage(&node_state, None, inspect).await.map(|(_, is_occupied)| is_occupied)
     };
     let is_local = root.is_some();
     match timeout(if is_local { INSPECTION_DEADLINE } else { OCCUPANCY_DEADLINE }, inspected).await {
@@ -103,16 +103,16 @@ pub(super) async fn occupied(
 }
 
 pub(super) async fn earlier(
-    State(host): State<Arc<Host>>,
+    State(node_state): State<Arc<NodeState>>,
     Json(query): Json<EarlierQuery>,
 ) -> Result<Json<EarlierFiles>, ApiError> {
-    let Some(node) = host.applications.clone() else {
+    let Some(node) = node_state.applications.clone() else {
         return Err(Rejection::wrong_state("it has no engine.flink.state-dir").into());
     };
-    if let Some(problem) = host.mounts.problem() {
+    if let Some(problem) = node_state.mounts.problem() {
         return Err(disk_failed(problem));
     }
-    let (directory, end) = (node.installations.state_dir.clone(), host.shutdown.token().child_token());
+    let (directory, end) = (node.installations.state_dir.clone(), node_state.shutdown.token().child_token());
     let _on_return = end.clone().drop_guard();
     let searched = async {
         let permit = INSPECTIONS.acquire().await;
@@ -139,43 +139,43 @@ pub(super) async fn earlier(
     }
 }
 
-pub(super) async fn list(State(host): State<Arc<Host>>) -> Result<Json<StateListing>, ApiError> {
-    let turn = timeout(QUEUE_WAIT, host.state_listing.clone().lock_owned()).await.map_err(|_| {
+pub(super) async fn list(State(node): State<Arc<NodeState>>) -> Result<Json<StateListing>, ApiError> {
+    let turn = timeout(QUEUE_WAIT, node.state_listing.clone().lock_owned()).await.map_err(|_| {
         ApiError::new(StatusCode::GATEWAY_TIMEOUT, "TIMEOUT", "other listings are in progress; try again")
     })?;
     let list = move |storage: &StateDir| {
         let _turn = turn;
         storage.list()
     };
-    let (directory, entries) = on_storage(&host, None, list).await?;
+    let (directory, entries) = on_storage(&node, None, list).await?;
     Ok(Json(StateListing { directory, entries }))
 }
 
 pub(super) async fn delete(
-    State(host): State<Arc<Host>>,
+    State(node): State<Arc<NodeState>>,
     Json(request): Json<StateDeletion>,
 ) -> Result<Json<StateFailures>, ApiError> {
     let expected = Some(request.directory.clone());
-    Ok(Json(on_storage(&host, expected, move |storage| Ok(storage.delete(&request))).await?.1))
+    Ok(Json(on_storage(&node, expected, move |storage| Ok(storage.delete(&request))).await?.1))
 }
 
 /// Runs `work`, and returns the directory's URL with the result. The work ends when the caller disconnects.
 async fn on_storage<T: Send + 'static>(
-    host: &Host,
+    node_state: &NodeState,
     expected: Option<String>,
     work: impl FnOnce(&StateDir) -> io::Result<T> + Send + 'static,
 ) -> Result<(String, T), ApiError> {
-    let Some(node) = host.applications.clone() else {
+    let Some(node) = node_state.applications.clone() else {
         return Err(Rejection::wrong_state("it has no engine.flink.state-dir").into());
     };
     let directory = node.installations.state_dir.clone();
     if expected.is_some_and(|expected| expected != directory) {
         return Err(Rejection::wrong_state(format!("its state directory has changed to {directory}")).into());
     }
-    if let Some(problem) = host.mounts.problem() {
+    if let Some(problem) = node_state.mounts.problem() {
         return Err(disk_failed(problem));
     }
-    let end = host.shutdown.token().child_token();
+    let end = node_state.shutdown.token().child_token();
     let (_on_disconnect, of_work) = (end.clone().drop_guard(), end.clone());
     let mut running = Box::pin(blocking(move || work(&StateDir::open(&node.installations, of_work)?)));
     let mut outcome = timeout(DEADLINE, &mut running).await;

@@ -20,7 +20,7 @@ use crate::api::error::{ApiError, bad_request, disk_failed, not_found};
 use crate::blocking::blocking;
 use crate::config::limits::{ATTEMPTS_KEPT, LOG_RESPONSE_BYTES};
 use crate::job::files::freed;
-use crate::state::Host;
+use crate::state::NodeState;
 use crate::supervisor::work_dir::attempts_of;
 
 #[derive(Debug, Default, Deserialize)]
@@ -40,10 +40,10 @@ fn in_index(since_ms: u64, host_offset_ms: i64) -> u64 {
 }
 
 /// Explains why an attempt's directory is gone. `what` is the part of it that was requested. Reads the disk.
-pub(super) fn why_missing(host: &Host, job: &JobId, attempt: u32, what: &str) -> String {
-    let (node, kept) = (&host.options.name, attempts_of(&host.jobs_dir.join(job.as_str())));
+pub(super) fn why_missing(node_state: &NodeState, job: &JobId, attempt: u32, what: &str) -> String {
+    let (node, kept) = (&node_state.options.name, attempts_of(&node_state.jobs_dir.join(job.as_str())));
     let deleted = format!("the {what} of attempt {attempt} of job {job} was deleted");
-    if kept.is_empty() && freed::contains(&host.jobs_dir, job) {
+    if kept.is_empty() && freed::contains(&node_state.jobs_dir, job) {
         let remedy = if what == "output" { "ship logs to keep them" } else { "copy files earlier" };
         format!("{deleted} to free disk space on node {node}: {remedy}, or enlarge that disk")
     } else if kept.iter().filter(|(number, _)| *number > attempt).count() >= ATTEMPTS_KEPT {
@@ -56,7 +56,7 @@ pub(super) fn why_missing(host: &Host, job: &JobId, attempt: u32, what: &str) ->
 }
 
 pub(super) async fn output(
-    State(host): State<Arc<Host>>,
+    State(node): State<Arc<NodeState>>,
     Path((job, attempt, stream)): Path<(String, u32, String)>,
     query: Result<Query<OutputQuery>, QueryRejection>,
 ) -> Result<Response, ApiError> {
@@ -70,9 +70,9 @@ pub(super) async fn output(
     if stream != "stdout" && stream != "stderr" {
         return Err(not_found(format!("unknown output stream {stream}: expected stdout or stderr")));
     }
-    let dir = host.jobs_dir.join(job.as_str()).join(attempt.to_string());
+    let dir = node.jobs_dir.join(job.as_str()).join(attempt.to_string());
     let failed = move |error: std::io::Error| match error.kind() {
-        std::io::ErrorKind::NotFound => not_found(why_missing(&host, &job, attempt, "output")),
+        std::io::ErrorKind::NotFound => not_found(why_missing(&node, &job, attempt, "output")),
         _ => disk_failed(error),
     };
     if let Some(since_ms) = query.since {

@@ -14,10 +14,10 @@ use axum::response::{IntoResponse, Response};
 use client_runtime::node_api::{Repair, Verified, VerifiedFile, WHOLE};
 use client_runtime::session::ActiveSession;
 use package_files::{FileState, StoreError, VerifyReport};
-use records::keys::UnitKey;
+use records::keys::PackageKey;
 use records::packages::ready_package;
-use records::record::{PackageRef, Unit};
-use records::{Rejection, Scope, UnitId};
+use records::record::{Package, PackageRef};
+use records::{PackageId, Rejection, Scope};
 use rest_types::Pulled;
 use serde::Deserialize;
 use tokio::sync::oneshot;
@@ -27,7 +27,7 @@ use crate::blocking::blocking;
 use crate::config::limits::{CREATE_DEADLINE_MAX, PULL_DEADLINE, VERIFY_ROWS};
 use crate::packages::copy::{Requester, ensure, load, manifest_of};
 use crate::packages::repair::{describe_damage, mark_corrupt};
-use crate::state::{Host, request_session};
+use crate::state::{NodeState, request_session};
 
 /// The query of a verification.
 #[derive(Debug, Default, Deserialize)]
@@ -45,8 +45,8 @@ pub(crate) struct PullQuery {
 }
 
 /// Returns a session for one request. It is lost when the node's registration ends.
-fn session_of(host: &Host) -> Result<ActiveSession, ApiError> {
-    request_session(host).ok_or_else(not_registered)
+fn session_of(node: &NodeState) -> Result<ActiveSession, ApiError> {
+    request_session(node).ok_or_else(not_registered)
 }
 
 fn not_registered() -> ApiError {
@@ -56,24 +56,24 @@ fn not_registered() -> ApiError {
 
 /// Handles `POST /packages/{name}/{version}/verify?op=OP[&repair=true]`: hashes this node's copy.
 pub(crate) async fn verify(
-    State(host): State<Arc<Host>>,
+    State(node): State<Arc<NodeState>>,
     Path((name, version)): Path<(String, String)>,
     query: Result<Query<VerifyQuery>, QueryRejection>,
 ) -> Result<Response, ApiError> {
-    let unit = UnitId::new(&name, &version)?;
+    let package_id = PackageId::new(&name, &version)?;
     let Query(query) = query.map_err(|e| bad_request(e.body_text()))?;
     let op = query.op.filter(|op| !op.is_empty());
     let op = op.ok_or_else(|| bad_request("op is missing: pass the operation id of the copy to verify"))?;
-    let package = PackageRef { unit, op };
-    let session = session_of(&host)?;
+    let package = PackageRef { id: package_id, op };
+    let session = session_of(&node)?;
     let _done = session.lost.clone().drop_guard();
-    let found = load_record(&host, &session, &package).await?;
-    let (files, checked) = verify_copy(&host, &session, &package, &found).await?;
+    let found = load_record(&node, &session, &package).await?;
+    let (files, checked) = verify_copy(&node, &session, &package, &found).await?;
     let mut response = Verified { op: package.op.clone(), files, rows: vec![], left_off: 0, repair: None };
     let damage = add_damage(&mut response, checked);
     if let Some(damage) = damage.filter(|_| query.repair == Some(true)) {
-        let is_corrupt = mark_corrupt(&host, &session, &package, &damage).await?;
-        let uses = host.gates.running(&package.op);
+        let is_corrupt = mark_corrupt(&node, &session, &package, &damage).await?;
+        let uses = node.usage_counts.running(&package.op);
         let state = match (is_corrupt, uses) {
             (false, _) => "NONE",
             (true, 0) => "BEGUN",
@@ -85,34 +85,38 @@ pub(crate) async fn verify(
 }
 
 /// Loads the package's record. Fails if the package has another operation id by now.
-async fn load_record(host: &Host, session: &ActiveSession, package: &PackageRef) -> Result<Unit, ApiError> {
-    let view = load(host, session, Scope::default().and_key(&UnitKey::new(&package.unit))).await?;
-    let found = view.get(&UnitKey::new(&package.unit))?.map(|found| found.value);
+async fn load_record(
+    node: &NodeState,
+    session: &ActiveSession,
+    package: &PackageRef,
+) -> Result<Package, ApiError> {
+    let view = load(node, session, Scope::default().and_key(&PackageKey::new(&package.id))).await?;
+    let found = view.get(&PackageKey::new(&package.id))?.map(|found| found.value);
     match found {
         Some(found) if found.op == package.op => Ok(found),
         Some(found) => {
-            let text = format!("{} now has operation id {}, not {}", package.unit, found.op, package.op);
+            let text = format!("{} now has operation id {}, not {}", package.id, found.op, package.op);
             Err(Rejection::fenced(text).into())
         }
-        None => Err(Rejection::not_found(format!("there is no package {}", package.unit)).into()),
+        None => Err(Rejection::not_found(format!("there is no package {}", package.id)).into()),
     }
 }
 
 /// Compares the copy with the manifest in the store. Verifications of one package run one at a time, even if the caller
 /// of the first has disconnected.
 async fn verify_copy(
-    host: &Host,
+    node: &NodeState,
     session: &ActiveSession,
     package: &PackageRef,
-    found: &Unit,
+    found: &Package,
 ) -> Result<(usize, Result<Option<VerifyReport>, StoreError>), ApiError> {
-    let manifest = manifest_of(host, session, found).await?;
+    let manifest = manifest_of(node, session, found).await?;
     let files = manifest.files().len();
-    let lock = host.verifications.of(&package.op).lock_owned().await;
-    let (store, package) = (host.store.clone(), package.clone());
+    let lock = node.verifications.of(&package.op).lock_owned().await;
+    let (store, package) = (node.store.clone(), package.clone());
     let checked = blocking(move || {
         let _lock = lock;
-        let UnitId { name, version } = &package.unit;
+        let PackageId { name, version } = &package.id;
         store.verify_against(name, version, &package.op, &manifest)
     });
     Ok((files, checked.await))
@@ -144,36 +148,36 @@ fn add_damage(response: &mut Verified, checked: Result<Option<VerifyReport>, Sto
 
 /// Handles `POST /packages/{name}/{version}/pull[?timeout_ms=N]`: responds when the package is PRESENT here.
 pub(crate) async fn pull(
-    State(host): State<Arc<Host>>,
+    State(node_state): State<Arc<NodeState>>,
     Path((name, version)): Path<(String, String)>,
     query: Result<Query<PullQuery>, QueryRejection>,
 ) -> Result<Response, ApiError> {
-    let unit = UnitId::new(&name, &version)?;
+    let package = PackageId::new(&name, &version)?;
     let Query(query) = query.map_err(|e| bad_request(e.body_text()))?;
     let limit = query.timeout_ms.map_or(PULL_DEADLINE, Duration::from_millis).min(CREATE_DEADLINE_MAX);
     if limit.is_zero() {
         return Err(bad_request("invalid timeout_ms=0: expected a positive number of milliseconds"));
     }
-    let pulled = tokio::time::timeout(limit, pull_now(&host, &unit)).await;
+    let pulled = tokio::time::timeout(limit, pull_now(&node_state, &package)).await;
     let found = pulled.unwrap_or_else(|_| {
-        let node = &host.options.name;
-        let text = format!("{unit} is not on node {node} after {limit:?}; the node keeps fetching it");
+        let node = &node_state.options.name;
+        let text = format!("{package} is not on node {node} after {limit:?}; the node keeps fetching it");
         Err(ApiError::new(StatusCode::GATEWAY_TIMEOUT, "TIMEOUT", text))
     })?;
-    Ok(axum::Json(Pulled::new(unit, found, &host.options.name)).into_response())
+    Ok(axum::Json(Pulled::new(package, found, &node_state.options.name)).into_response())
 }
 
-async fn pull_now(host: &Arc<Host>, unit: &UnitId) -> Result<Unit, ApiError> {
-    let session = session_of(host)?;
-    let view = load(host, &session, Scope::version(unit)).await?;
-    let package = ready_package(&view, unit)?;
-    let found = load_record(host, &session, &package).await?;
+async fn pull_now(node: &Arc<NodeState>, package_id: &PackageId) -> Result<Package, ApiError> {
+    let session = session_of(node)?;
+    let view = load(node, &session, Scope::version(package_id)).await?;
+    let package = ready_package(&view, package_id)?;
+    let found = load_record(node, &session, &package).await?;
     // A separate task, so that the fetch continues if the caller disconnects.
     let (sender, outcome) = oneshot::channel();
-    let host = host.clone();
+    let node = node.clone();
     tokio::spawn(async move {
         let done = tokio::select! {
-            done = ensure(&host, &session, &package, Requester::Node) => done,
+            done = ensure(&node, &session, &package, Requester::Node) => done,
             () = session.lost.cancelled() => Err(Rejection::fenced("this node lost its registration").into()),
         };
         session.lost.cancel();

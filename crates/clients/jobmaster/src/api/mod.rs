@@ -54,10 +54,10 @@ use rest_types::Reconcilers;
 use serde::Deserialize;
 
 use crate::api::error::ApiError;
-use crate::state::Host;
+use crate::state::NodeState;
 
 /// Returns the node API's routes, without the probes and `/metrics`.
-pub(crate) fn routes(host: Arc<Host>) -> Router {
+pub(crate) fn routes(node: Arc<NodeState>) -> Router {
     let file_list = || (middleware::from_fn(check_list_length), DefaultBodyLimit::max(MAX_FILE_LIST_BYTES));
     Router::new()
         .route("/packages", get(packages::list))
@@ -95,8 +95,8 @@ pub(crate) fn routes(host: Arc<Host>) -> Router {
         .route("/state/start", post(flink_state::start))
         .route("/state/delete", post(flink_state::delete))
         .layer(middleware::map_response(error::rejection_as_json))
-        .layer(middleware::from_fn(server_runtime::refused::read_rest))
-        .with_state(host)
+        .layer(middleware::from_fn(server_runtime::rejected_body::read_rest))
+        .with_state(node)
 }
 
 /// Rejects a list by its declared length. `DefaultBodyLimit` only counts the bytes as they arrive.
@@ -106,14 +106,14 @@ async fn check_list_length(request: Request, next: Next) -> Result<Response, Api
     Ok(next.run(request).await)
 }
 
-async fn reconcilers(State(host): State<Arc<Host>>) -> Response {
+async fn reconcilers(State(node): State<Arc<NodeState>>) -> Response {
     let flink = async {
-        if let Some(flink) = &host.flink {
-            flink.probe(&host.rounds).await;
+        if let Some(flink) = &node.flink {
+            flink.probe(&node.rounds).await;
         }
     };
-    tokio::join!(flink, host.witnesses.probe(&host.rounds));
-    axum::Json(Reconcilers::local(host.rounds.all())).into_response()
+    tokio::join!(flink, node.witnesses.probe(&node.rounds));
+    axum::Json(Reconcilers::local(node.rounds.all())).into_response()
 }
 
 #[derive(Deserialize)]
@@ -122,6 +122,6 @@ struct SamplesQuery {
     after: u64,
 }
 
-async fn samples(State(host): State<Arc<Host>>, Query(query): Query<SamplesQuery>) -> Response {
-    axum::Json(host.samples.after(query.after)).into_response()
+async fn samples(State(node): State<Arc<NodeState>>, Query(query): Query<SamplesQuery>) -> Response {
+    axum::Json(node.samples.after(query.after)).into_response()
 }

@@ -8,7 +8,7 @@ use axum::response::{IntoResponse, Response};
 use client_runtime::body::declared_length;
 use client_runtime::node_api::ClassQuery;
 use package_files::DiskState;
-use records::UnitId;
+use records::PackageId;
 use serde_json::json;
 use server_runtime::Form;
 
@@ -17,31 +17,31 @@ use crate::api::error::{ApiError, bad_request, disk_failed, not_found};
 use crate::engine::package_class::holders;
 use crate::packages::deploy::create_from_form;
 use crate::packages::repair::quick_damage;
-use crate::state::Host;
+use crate::state::NodeState;
 
 pub(super) async fn put_package(
-    State(host): State<Arc<Host>>,
+    State(node): State<Arc<NodeState>>,
     Path((name, version)): Path<(String, String)>,
     query: Result<Query<PutQuery>, QueryRejection>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let unit = UnitId::new(&name, &version)?;
+    let package = PackageId::new(&name, &version)?;
     let Query(query) = query.map_err(|e| bad_request(e.body_text()))?;
     let actor = query.actor();
-    let params = query.create(unit, declared_length(request.headers()).unwrap_or(0))?;
+    let params = query.create(package, declared_length(request.headers()).unwrap_or(0))?;
     let body = Form::of(request).await.map_err(|e| bad_request(e.to_string()))?;
-    let status = create_from_form(host, params, body, actor).await?;
+    let status = create_from_form(node, params, body, actor).await?;
     Ok(axum::Json(status).into_response())
 }
 
-pub(super) async fn list(State(host): State<Arc<Host>>) -> Result<Response, ApiError> {
-    let found = host.on_disk(package_files::PackageStore::list).await.map_err(disk_failed)?;
+pub(super) async fn list(State(node): State<Arc<NodeState>>) -> Result<Response, ApiError> {
+    let found = node.on_disk(package_files::PackageStore::list).await.map_err(disk_failed)?;
     let mut listed = Vec::new();
     for package in found {
         let mut entry = json!(package);
         if matches!(package.state, DiskState::Published { .. })
-            && let Ok(unit) = UnitId::new(&package.name, &package.version)
-            && let Some(damage) = quick_damage(&host, &unit).await
+            && let Ok(package_id) = PackageId::new(&package.name, &package.version)
+            && let Some(damage) = quick_damage(&node, &package_id).await
         {
             entry["damage"] = json!(damage);
         }
@@ -51,11 +51,11 @@ pub(super) async fn list(State(host): State<Arc<Host>>) -> Result<Response, ApiE
 }
 
 pub(super) async fn manifest(
-    State(host): State<Arc<Host>>,
+    State(node): State<Arc<NodeState>>,
     Path((name, version)): Path<(String, String)>,
 ) -> Result<Response, ApiError> {
-    let unit = UnitId::new(&name, &version)?;
-    let found = host.on_disk(move |store| store.installed(&unit.name, &unit.version)).await;
+    let package = PackageId::new(&name, &version)?;
+    let found = node.on_disk(move |store| store.installed(&package.name, &package.version)).await;
     match found.map_err(disk_failed)? {
         Some(found) => Ok(axum::Json(found.manifest).into_response()),
         None => Err(not_found(format!("{name}:{version} is not on this node"))),
@@ -63,11 +63,11 @@ pub(super) async fn manifest(
 }
 
 pub(super) async fn find_class(
-    State(host): State<Arc<Host>>,
+    State(node): State<Arc<NodeState>>,
     axum::Json(ClassQuery { package, class }): axum::Json<ClassQuery>,
 ) -> Result<Response, ApiError> {
-    let found = host.on_disk(move |store| {
-        let (name, version) = (&package.unit.name, &package.unit.version);
+    let found = node.on_disk(move |store| {
+        let (name, version) = (&package.id.name, &package.id.version);
         let files = store.class_path(name, version, &package.op).map_err(disk_failed)?;
         let root = store.layout().package(name, version).map_err(disk_failed)?;
         holders(&class, &root, &files).map_err(disk_failed)

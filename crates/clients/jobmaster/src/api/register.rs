@@ -11,7 +11,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use client_runtime::node_api::actor_from_query;
 use package_files::Finding;
-use records::UnitId;
+use records::PackageId;
 use records::packages::Targets;
 use rest_types::{ErrorResponse, FileRow, Registered};
 use serde::Deserialize;
@@ -20,7 +20,7 @@ use crate::api::error::{ApiError, bad_request, not_found};
 use crate::config::limits::{CREATE_DEADLINE, CREATE_DEADLINE_MAX};
 use crate::packages::register::report::{FailureKind, Report, Row};
 use crate::packages::register::{Register, RegisterError, register_package};
-use crate::state::Host;
+use crate::state::NodeState;
 
 /// Maximum length of the `from` path.
 const MAX_FROM_BYTES: usize = 4096;
@@ -38,7 +38,7 @@ pub(crate) struct RegisterQuery {
 }
 
 impl RegisterQuery {
-    fn register(self, unit: UnitId) -> Result<Register, ApiError> {
+    fn register(self, package: PackageId) -> Result<Register, ApiError> {
         let targets = match self.nodes.as_deref() {
             None | Some("all") => Targets::Live,
             Some("majority") => {
@@ -54,7 +54,7 @@ impl RegisterQuery {
             check_from(from)?;
         }
         let timeout = self.timeout_ms.map_or(CREATE_DEADLINE, Duration::from_millis).min(CREATE_DEADLINE_MAX);
-        Ok(Register { unit, from: self.from, targets, expect: expect.transpose()?, timeout })
+        Ok(Register { package, from: self.from, targets, expect: expect.transpose()?, timeout })
     }
 }
 
@@ -74,15 +74,15 @@ fn check_from(from: &str) -> Result<(), ApiError> {
 }
 
 pub(crate) async fn post(
-    State(host): State<Arc<Host>>,
+    State(node): State<Arc<NodeState>>,
     UrlPath((name, version)): UrlPath<(String, String)>,
     query: Result<Query<RegisterQuery>, QueryRejection>,
 ) -> Result<Response, ApiError> {
-    let unit = UnitId::new(&name, &version)?;
+    let package = PackageId::new(&name, &version)?;
     let Query(query) = query.map_err(|e| bad_request(e.body_text()))?;
     let actor = actor_from_query(query.user.as_deref(), query.admin).for_team(query.team.as_deref());
-    let params = query.register(unit)?;
-    match register_package(host, params, actor).await {
+    let params = query.register(package)?;
+    match register_package(node, params, actor).await {
         Ok(done) => Ok(Json(Registered::new(done.status, rows_of(&done.rows))).into_response()),
         Err(RegisterError::Create(error)) => Err(error.into()),
         Err(RegisterError::Files(report)) => Ok(report_response(&report)),
@@ -115,13 +115,13 @@ pub(crate) struct InspectionQuery {
 }
 
 pub(crate) async fn inspection(
-    State(host): State<Arc<Host>>,
+    State(node): State<Arc<NodeState>>,
     UrlPath((name, version)): UrlPath<(String, String)>,
     query: Result<Query<InspectionQuery>, QueryRejection>,
 ) -> Result<Json<Finding>, ApiError> {
-    UnitId::new(&name, &version)?;
+    PackageId::new(&name, &version)?;
     let Query(query) = query.map_err(|e| bad_request(e.body_text()))?;
-    let found = host.inspections.finding(&query.op);
+    let found = node.inspections.finding(&query.op);
     let missing = || not_found(format!("this node has no inspection result for operation {}", query.op));
     found.map(Json).ok_or_else(missing)
 }

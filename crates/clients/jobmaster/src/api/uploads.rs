@@ -9,7 +9,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use client_runtime::body::declared_length;
 use package_files::{Digest, FileEntry, Manifest, Modes, StoreError};
-use records::UnitId;
+use records::PackageId;
 use rest_types::{Begun, FileList, ListedFile, Missing, Received};
 use serde::Deserialize;
 
@@ -17,7 +17,7 @@ use crate::api::create_query::PutQuery;
 use crate::api::error::{ApiError, bad_request, no_upload};
 use crate::packages::deploy::{Listed, create_from_list};
 use crate::packages::modes::FileModes;
-use crate::state::Host;
+use crate::state::NodeState;
 use crate::transfer::upload::Upload;
 
 fn manifest_of(list: FileList) -> Result<Manifest, StoreError> {
@@ -29,12 +29,12 @@ fn manifest_of(list: FileList) -> Result<Manifest, StoreError> {
 
 /// Handles `POST /packages/{name}/{version}`: reserves the package and lists the files that the client must send.
 pub(crate) async fn begin(
-    State(host): State<Arc<Host>>,
+    State(node): State<Arc<NodeState>>,
     Path((name, version)): Path<(String, String)>,
     query: Result<Query<PutQuery>, QueryRejection>,
     list: Result<Json<FileList>, JsonRejection>,
 ) -> Result<Response, ApiError> {
-    let unit = UnitId::new(&name, &version)?;
+    let package = PackageId::new(&name, &version)?;
     let Query(query) = query.map_err(|e| bad_request(e.body_text()))?;
     let Json(list) = list.map_err(|e| bad_request(format!("invalid file list: {}", e.body_text())))?;
     let lists_modes = list.directories.is_some() || list.files.iter().any(|file| file.executable.is_some());
@@ -42,11 +42,11 @@ pub(crate) async fn begin(
     let manifest = manifest_of(list).map_err(|e| bad_request(e.to_string()))?;
     let digest = manifest.digest();
     let actor = query.actor();
-    let params = query.create(unit.clone(), 0)?;
-    Ok(match create_from_list(host.clone(), params, manifest, modes, actor).await? {
+    let params = query.create(package.clone(), 0)?;
+    Ok(match create_from_list(node.clone(), params, manifest, modes, actor).await? {
         Listed::Ready(status) => Json(status).into_response(),
         Listed::Begun { op, missing } => {
-            let body = Begun::new(unit, digest, &host.options.name, Missing { op, missing });
+            let body = Begun::new(package, digest, &node.options.name, Missing { op, missing });
             (StatusCode::ACCEPTED, Json(body)).into_response()
         }
     })
@@ -61,43 +61,43 @@ pub(crate) struct UploadQuery {
     offset: u64,
 }
 
-fn upload_of(host: &Host, op: &str) -> Result<Arc<Upload>, ApiError> {
-    host.uploads.get(op).ok_or_else(|| no_upload(op))
+fn upload_of(node: &NodeState, op: &str) -> Result<Arc<Upload>, ApiError> {
+    node.uploads.get(op).ok_or_else(|| no_upload(op))
 }
 
 /// Handles `GET /packages/{name}/{version}/upload?op=`: lists the files that are still missing.
 pub(crate) async fn missing(
-    State(host): State<Arc<Host>>,
+    State(node): State<Arc<NodeState>>,
     query: Result<Query<UploadQuery>, QueryRejection>,
 ) -> Result<Response, ApiError> {
     let Query(query) = query.map_err(|e| bad_request(e.body_text()))?;
-    let upload = upload_of(&host, &query.op)?;
+    let upload = upload_of(&node, &query.op)?;
     Ok(Json(Missing { op: query.op, missing: upload.missing() }).into_response())
 }
 
 /// Handles `PUT /packages/{name}/{version}/files/{digest}?op=&offset=`: receives one file, starting at `offset`.
 pub(crate) async fn put_file(
-    State(host): State<Arc<Host>>,
+    State(node): State<Arc<NodeState>>,
     Path((_, _, digest)): Path<(String, String, String)>,
     query: Result<Query<UploadQuery>, QueryRejection>,
     request: Request,
 ) -> Result<Response, ApiError> {
     let Query(query) = query.map_err(|e| bad_request(e.body_text()))?;
     let digest: Digest = digest.parse().map_err(bad_request)?;
-    let upload = upload_of(&host, &query.op)?;
+    let upload = upload_of(&node, &query.op)?;
     upload.check_length(&digest, declared_length(request.headers()).unwrap_or(0))?;
     let body = request.into_body().into_data_stream();
-    let received = upload.receive(&host.options.name, digest, query.offset, body).await?;
+    let received = upload.receive(&node.options.name, digest, query.offset, body).await?;
     Ok(Json(Received { blake3: digest, received }).into_response())
 }
 
 /// Handles `POST /blobs/have`: returns those of the given hashes that this node stores.
 pub(crate) async fn have(
-    State(host): State<Arc<Host>>,
+    State(node): State<Arc<NodeState>>,
     digests: Result<Json<Vec<Digest>>, JsonRejection>,
 ) -> Result<Response, ApiError> {
     let Json(digests) = digests.map_err(|e| bad_request(e.body_text()))?;
-    let found = host
+    let found = node
         .on_disk(move |store| {
             digests.into_iter().filter(|digest| store.blob(digest).is_some()).collect::<Vec<_>>()
         })

@@ -7,7 +7,7 @@ use records::names::flink_cluster_id;
 use server_runtime::ConfigError;
 use tls_kit::{Setting, Tls, TlsOptions};
 
-use super::HostConfig;
+use super::NodeConfig;
 
 const CLUSTER_ID: &str = "engine.flink.cluster-id";
 const CERT_FILE: &str = "engine.flink.tls.cert-file";
@@ -55,7 +55,7 @@ impl FlinkTlsOptions {
     }
 }
 
-impl HostConfig {
+impl NodeConfig {
     /// Returns a client of the Flink cluster in `engine.flink.rest` or `engine.flink.cluster-id`, if one is set. With
     /// the latter, the client needs [`client_runtime::flink_leader::follow`].
     pub fn flink_cluster(&self) -> Result<Option<Cluster>, ConfigError> {
@@ -84,7 +84,7 @@ pub(crate) struct FlinkSettings {
 
 impl FlinkSettings {
     /// Returns `None` if no cluster is configured.
-    pub(crate) fn of(config: &HostConfig) -> Result<Option<Self>, ConfigError> {
+    pub(crate) fn of(config: &NodeConfig) -> Result<Option<Self>, ConfigError> {
         let resubmits = resubmits(&config.flink_on_unknown)?;
         let Some(cluster) = config.flink_cluster()? else { return Ok(None) };
         if config.flink_submissions == 0 {
@@ -97,7 +97,7 @@ impl FlinkSettings {
 }
 
 /// Rejects a URL with a path if the installation's CLI would ignore that path.
-fn check_path_prefix(config: &HostConfig) -> Result<(), ConfigError> {
+fn check_path_prefix(config: &NodeConfig) -> Result<(), ConfigError> {
     let has_path =
         |url: &String| url.rsplit("://").next().is_some_and(|url| url.trim_end_matches('/').contains('/'));
     let home = &config.flink_home;

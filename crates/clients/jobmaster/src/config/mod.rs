@@ -31,7 +31,7 @@ const AUTO_ISOLATION: &str = "auto";
 
 server_runtime::config! {
     /// Configuration that nodes share with dispatchers that host JobMasters.
-    pub struct HostConfig {
+    pub struct NodeConfig {
         include { security: server_runtime::security::SecurityOptions, sandbox: SandboxConfig, resources: ResourceConfig, flink_tls: FlinkTlsOptions }
         /// Directory for this node's packages, job attempts and job output. Each process needs its own. The path must
         /// not contain a colon. A dispatcher that runs no jobs keeps only its lock and boot id here.
@@ -143,7 +143,7 @@ server_runtime::config! {
 /// Ports that the node API tries if `listen.node` is not set.
 const NODE_PORTS: RangeInclusive<u16> = 8092..=8099;
 
-impl HostConfig {
+impl NodeConfig {
     /// Returns the node API's address, and the last port to try if that one is in use. A port that is configured or
     /// advertised has no fallback.
     pub fn node_ports(&self) -> (SocketAddr, u16) {
@@ -164,7 +164,7 @@ impl HostConfig {
 server_runtime::config! {
     /// Configuration of a node.
     pub struct JobmasterConfig {
-        include { host: HostConfig }
+        include { config: NodeConfig }
         /// Name of this node, unique among dispatchers and nodes.
         "node.name" => node_name: String = "jobmaster-1".to_owned(),
         /// Total parallelism of the jobs that this node runs at once. 0 = the number of CPU cores.
@@ -190,7 +190,7 @@ impl JobmasterConfig {
             lease: self.lease,
             job_retention: self.job_retention,
             insecure: self.insecure,
-            host: self.host.clone(),
+            config: self.config.clone(),
             ..NodeOptions::default()
         }
     }
@@ -210,7 +210,7 @@ pub struct NodeOptions {
     /// Whether the node API may listen on a non-loopback address without security.
     pub insecure: bool,
     /// The rest of the configuration.
-    pub host: HostConfig,
+    pub config: NodeConfig,
     /// The roles to register. A dispatcher that hosts JobMasters has both.
     pub roles: Vec<Role>,
     /// `[http[s]://]HOST:PORT[/PREFIX]` of the REST API, for a dispatcher.
@@ -238,7 +238,7 @@ impl Default for NodeOptions {
             lease: Duration::from_secs(15),
             job_retention: Duration::from_secs(7 * 24 * 3600),
             insecure: false,
-            host: HostConfig::default(),
+            config: NodeConfig::default(),
             roles: vec![Role::Jobmaster],
             rest_address: None,
             single_enable: None,
@@ -260,7 +260,7 @@ fn cancelled_token() -> CancellationToken {
 impl NodeOptions {
     /// Returns the `HOST:PORT` to advertise for a node API that listens on `address`.
     pub fn advertised(&self, address: SocketAddr) -> String {
-        match self.host.advertise_node.as_str() {
+        match self.config.advertise_node.as_str() {
             "" => address.to_string(),
             advertised => {
                 host_port(advertised, Some(address.port())).unwrap_or_else(|_| advertised.to_owned())
@@ -270,8 +270,8 @@ impl NodeOptions {
 
     /// Returns the process's values of the keys that act on the whole cluster.
     pub(crate) fn cluster_wide(&self) -> Settings {
-        let (job_retention, host) = (self.job_retention, self.host.clone());
-        let own = published(&JobmasterConfig { job_retention, host, ..JobmasterConfig::default() });
+        let (job_retention, config) = (self.job_retention, self.config.clone());
+        let own = published(&JobmasterConfig { job_retention, config, ..JobmasterConfig::default() });
         let mut all = self.dispatcher_settings.clone();
         all.values.extend(own.values);
         all.caution.extend(own.caution);
@@ -288,7 +288,7 @@ impl NodeOptions {
 
     /// Parses `engine.process.created`.
     pub fn created_by(&self) -> Result<CreatedBy, ConfigError> {
-        self.host
+        self.config
             .created
             .parse()
             .map_err(|reason: String| ConfigError::invalid("engine.process.created", reason))
@@ -296,7 +296,7 @@ impl NodeOptions {
 
     /// Returns the isolation that `engine.process.isolation` requires, or `None` for "auto".
     pub(crate) fn required_isolation(&self) -> Result<Option<Isolation>, ConfigError> {
-        let name = self.host.isolation.as_str();
+        let name = self.config.isolation.as_str();
         let found = Isolation::ALL.into_iter().find(|isolation| isolation.as_str() == name);
         if found.is_none() && name != AUTO_ISOLATION {
             let text = format!("expected auto, namespace, user-namespace or subreaper, found {name:?}");
@@ -308,9 +308,9 @@ impl NodeOptions {
     /// Returns the resource limits of `engine.process.limits.*`.
     pub fn limits(&self) -> Limits {
         Limits {
-            memory_bytes: self.host.limit_memory.map(|bytes| bytes.0),
-            processes: self.host.limit_processes,
-            open_files: self.host.limit_open_files,
+            memory_bytes: self.config.limit_memory.map(|bytes| bytes.0),
+            processes: self.config.limit_processes,
+            open_files: self.config.limit_open_files,
         }
     }
 
@@ -318,25 +318,25 @@ impl NodeOptions {
     pub fn check(&self) -> Result<(), ConfigError> {
         records::names::check_node(&self.name)
             .map_err(|rejection| ConfigError::invalid("node.name", rejection.text))?;
-        let advertised = &self.host.advertise_node;
+        let advertised = &self.config.advertise_node;
         if !advertised.is_empty() {
-            host_port(advertised, Some(self.host.node_ports().1)).map_err(|error| {
+            host_port(advertised, Some(self.config.node_ports().1)).map_err(|error| {
                 ConfigError::invalid("advertise.node", format!("{advertised:?}: {error}"))
             })?;
         }
         self.created_by()?;
         self.required_isolation()?;
-        self.host.sandbox.check()?;
-        self.host.resources.labels()?;
-        FlinkSettings::of(&self.host)?;
-        port_range::parse(&self.host.flink_ports)?;
-        let sample_interval = self.host.flink_sample_interval;
+        self.config.sandbox.check()?;
+        self.config.resources.labels()?;
+        FlinkSettings::of(&self.config)?;
+        port_range::parse(&self.config.flink_ports)?;
+        let sample_interval = self.config.flink_sample_interval;
         if !sample_interval.is_zero() && !(1000..=30_000).contains(&sample_interval.as_millis()) {
             let reason = format!("expected 1s to 30s, or 0s to turn sampling off, found {sample_interval:?}");
             return Err(ConfigError::invalid("engine.flink.sample-interval", reason));
         }
         // One lost renewal must not kill every job, and the margin must cover clock drift.
-        let needed = self.host.keep_alive * 2 + self.host.lease_margin;
+        let needed = self.config.keep_alive * 2 + self.config.lease_margin;
         if self.lease <= needed {
             return Err(ConfigError::invalid(
                 "node.lease",
@@ -346,23 +346,23 @@ impl NodeOptions {
                 ),
             ));
         }
-        if self.host.lease_margin < self.lease / 50 {
+        if self.config.lease_margin < self.lease / 50 {
             return Err(ConfigError::invalid(
                 "node.lease.margin",
                 format!("must be at least {:?} (2% of node.lease) to cover clock drift", self.lease / 50),
             ));
         }
-        if self.host.outage_timeout > MAX_OUTAGE_TIMEOUT {
-            let reason = format!("expected at most 12h, found {:?}", self.host.outage_timeout);
+        if self.config.outage_timeout > MAX_OUTAGE_TIMEOUT {
+            let reason = format!("expected at most 12h, found {:?}", self.config.outage_timeout);
             return Err(ConfigError::invalid("node.outage-timeout", reason));
         }
-        if self.host.work_dir.to_string_lossy().contains(':') {
+        if self.config.work_dir.to_string_lossy().contains(':') {
             return Err(ConfigError::invalid(
                 "work-dir",
                 "must not contain `:`, which separates class path entries",
             ));
         }
-        if let Some(relative) = self.host.register_from.iter().find(|dir| !dir.starts_with('/')) {
+        if let Some(relative) = self.config.register_from.iter().find(|dir| !dir.starts_with('/')) {
             let text = format!("{relative:?} is not an absolute path");
             return Err(ConfigError::invalid("icp.register-from", text));
         }
@@ -375,35 +375,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_defaults_fit_and_a_broken_inequality_is_refused() {
+    fn the_defaults_fit_and_a_broken_inequality_is_rejected() {
         let good = NodeOptions::default();
         good.check().unwrap();
         let mut bad = good.clone();
         bad.lease = Duration::from_secs(9);
         assert!(bad.check().unwrap_err().to_string().contains("node.lease"));
         let mut bad = good.clone();
-        bad.host.lease_margin = Duration::from_millis(100);
+        bad.config.lease_margin = Duration::from_millis(100);
         assert!(bad.check().unwrap_err().to_string().contains("node.lease.margin"));
         let mut bad = good.clone();
-        bad.host.register_from = vec!["/opt/libs".into(), "libs".into()];
-        let refused = bad.check().unwrap_err().to_string();
-        assert!(refused.contains("icp.register-from") && refused.contains("\"libs\""), "{refused}");
+        bad.config.register_from = vec!["/opt/libs".into(), "libs".into()];
+        let rejected = bad.check().unwrap_err().to_string();
+        assert!(rejected.contains("icp.register-from") && rejected.contains("\"libs\""), "{rejected}");
         let mut bad = good.clone();
-        bad.host.isolation = "none".into();
+        bad.config.isolation = "none".into();
         assert!(bad.check().unwrap_err().to_string().contains("user-namespace"));
         let mut bad = good;
-        bad.host.created = "never".into();
+        bad.config.created = "never".into();
         assert!(bad.check().is_err());
     }
 
     #[test]
     fn only_a_port_that_nobody_chose_gives_way() {
         let default = SocketAddr::from(([127, 0, 0, 1], 8092));
-        let mut config = HostConfig::default();
+        let mut config = NodeConfig::default();
         assert_eq!(config.node_ports(), (default, 8099));
         config.advertise_node = "h1:8092".into();
         assert_eq!(config.node_ports(), (default, 8092), "others were told");
-        let chosen = HostConfig { listen_node: Some(default), ..HostConfig::default() };
+        let chosen = NodeConfig { listen_node: Some(default), ..NodeConfig::default() };
         assert_eq!(chosen.node_ports(), (default, 8092), "the default, but chosen");
     }
 }

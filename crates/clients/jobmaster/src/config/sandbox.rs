@@ -5,7 +5,7 @@ use std::path::Path;
 use server_runtime::ConfigError;
 use server_runtime::config::Config;
 
-use super::HostConfig;
+use super::NodeConfig;
 
 server_runtime::config! {
     /// What a job may see and do on its node.
@@ -118,7 +118,7 @@ pub(crate) struct Account {
     pub groups: Vec<u32>,
 }
 
-impl HostConfig {
+impl NodeConfig {
     /// Hides from sandboxed jobs the config `file`, and the key files, password files and data directories that
     /// `config` names. `config` is the configuration of the whole process.
     pub fn hide_from_jobs(&mut self, file: Option<&Path>, config: &impl Config) {

@@ -102,7 +102,7 @@ pub(crate) struct ArgumentFileSupport {
 impl ArgumentFileSupport {
     /// In doubt it is true: a failed start is better than exposed arguments.
     pub(crate) async fn is_present(&self, options: &NodeOptions, work_dir: &Path) -> bool {
-        let name = options.host.java.clone();
+        let name = options.config.java.clone();
         let found =
             blocking(move || find_program(&name).map(|java| (java_paths(&java), is_java_8(&java), java)));
         match found.await {

@@ -14,7 +14,7 @@ use super::flink::submission::{PRIVATE_CONFIGURATION, configuration};
 use super::launch::OPTIONS_FILE;
 use super::process::{LaunchError, Start, find_program};
 use super::state_dirs::{self, JobUser};
-use crate::config::HostConfig;
+use crate::config::NodeConfig;
 use crate::config::sandbox::Level;
 use crate::mounts::Mounts;
 use crate::sandbox::{Sandbox, java_paths};
@@ -23,7 +23,7 @@ use crate::sandbox::{Sandbox, java_paths};
 const FLINK_DIRECTORIES: [&str; 4] = ["bin", "lib", "opt", "plugins"];
 
 /// Returns the installations that the programs of all engines need.
-pub(crate) fn all_tools(config: &HostConfig) -> Vec<PathBuf> {
+pub(crate) fn all_tools(config: &NodeConfig) -> Vec<PathBuf> {
     let mut tools = find_program(&config.java).map(|java| java_paths(&java)).unwrap_or_default();
     if !config.flink_home.as_os_str().is_empty() {
         tools.extend(flink_paths(&config.flink_home.join("bin/flink")));
@@ -62,7 +62,7 @@ pub(super) struct Grants {
 }
 
 /// Creates a directory of an application for the sandbox's user, and adds it to the writable paths.
-fn share(dir: &Path, level: &Level, config: &mut HostConfig) -> std::io::Result<()> {
+fn share(dir: &Path, level: &Level, config: &mut NodeConfig) -> std::io::Result<()> {
     if config.sandbox.write_paths.iter().any(|path| dir.starts_with(path)) {
         return Ok(());
     }
@@ -103,7 +103,8 @@ impl Start<'_> {
         for dir in &grants.writable {
             let state_root = grants.state_root.as_deref().filter(|root| dir.starts_with(root));
             let root = state_root.or(dir.parent()).unwrap_or(dir);
-            let shares_root = self.options.host.sandbox.write_paths.iter().any(|path| root.starts_with(path));
+            let shares_root =
+                self.options.config.sandbox.write_paths.iter().any(|path| root.starts_with(path));
             let user = level.map(|level| JobUser { account: &level.account, shares_root });
             if let Err(error) = state_dirs::create(root, dir, user) {
                 let path = dir.display();
@@ -122,7 +123,7 @@ impl Start<'_> {
         };
         let program = PathBuf::from(&spec.program);
         let tools = if is_client { flink_paths(&program) } else { java_paths(&program) };
-        let mut config = self.options.host.clone();
+        let mut config = self.options.config.clone();
         for dir in &grants.writable {
             share(dir, level, &mut config).map_err(|error| failed(format!("{}: {error}", dir.display())))?;
         }

@@ -40,7 +40,7 @@ impl Start<'_> {
     }
 
     fn copy_packages(&self, stop: &CancellationToken) -> Result<(), LaunchError> {
-        let (to, min_free) = (self.dir.current_dir(), self.options.host.min_free);
+        let (to, min_free) = (self.dir.current_dir(), self.options.config.min_free);
         let copier = self.dir.create().and_then(|()| Copier::new(&to, min_free, stop));
         let mut copier = copier.map_err(|error| self.cannot_copy(&error))?;
         for package in BTreeSet::from_iter(self.job.file_packages()) {
@@ -48,9 +48,10 @@ impl Start<'_> {
             self.files_of(package)?;
             copier.copy_tree(&self.package_dir(package)?, Path::new("")).map_err(|error| match error {
                 CopyError::Taken(path) => {
-                    let (path, unit) = (path.display(), &package.unit);
-                    let text =
-                        format!("files: {path} of package {unit} has the path of another file of the run");
+                    let (path, package_id) = (path.display(), &package.id);
+                    let text = format!(
+                        "files: {path} of package {package_id} has the path of another file of the run"
+                    );
                     failure(ExitClass::BadConfiguration, text).into()
                 }
                 CopyError::Disk(error) => self.cannot_copy(&error),

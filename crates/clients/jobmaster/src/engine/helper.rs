@@ -74,7 +74,7 @@ impl Helper {
             remove_tree(dir.path()).and_then(|()| dir.create())?;
             let tools = prepare()?;
             if let Some(level) = &options.sandbox.level {
-                let sandbox = Sandbox::new(&options.host, level, &dir, &tools).map_err(io::Error::other)?;
+                let sandbox = Sandbox::new(&options.config, level, &dir, &tools).map_err(io::Error::other)?;
                 dir.write_sandbox(&sandbox.prepare(&mut spec, &[], &[dir.launch_dir()])?)?;
             }
             // The guard's exit is watched by this runtime.

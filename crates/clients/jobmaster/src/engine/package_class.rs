@@ -20,7 +20,7 @@ impl Start<'_> {
             let root = self.package_dir(package)?;
             let found = holders(class, &root, &self.files_of(package)?);
             let found = found.map_err(|error| self.damaged(package, &error.to_string()))?;
-            let holder = sole_holder(class, &package.unit, &found);
+            let holder = sole_holder(class, &package.id, &found);
             if let Some(path) = holder.map_err(|text| failure(ExitClass::NoEntryClass, text))? {
                 return Ok(if is_jar(Path::new(path)) { root.join(path) } else { root });
             }

@@ -77,7 +77,7 @@ impl From<Exit> for LaunchError {
 impl Start<'_> {
     /// Returns the job guard's spec for the job's JVM, and a warning for the run's report. Reads and writes the disk.
     pub(crate) fn spec(&self, passing: Passing) -> Result<(Spec, Option<String>), LaunchError> {
-        let program = find_program(&self.options.host.java)
+        let program = find_program(&self.options.config.java)
             .map_err(|reason| LaunchError::Java(failure(ExitClass::NoJava, self.no_java(&reason))))?;
         let created_file = match self.created_by()? {
             CreatedBy::Signal => Some(self.created_file()),
@@ -120,7 +120,7 @@ impl Start<'_> {
             args,
             env: self.environment(),
             current_dir: self.dir.current_dir(),
-            stream_limit_bytes: self.options.host.output_max_bytes.0,
+            stream_limit_bytes: self.options.config.output_max_bytes.0,
             limits: Limits::default(),
             isolation: self.options.isolation,
             created_file: None,
@@ -137,7 +137,7 @@ impl Start<'_> {
     }
 
     fn created_by(&self) -> Result<CreatedBy, Exit> {
-        let text = self.job.spec.configuration.get(CREATED_KEY).unwrap_or(&self.options.host.created);
+        let text = self.job.spec.configuration.get(CREATED_KEY).unwrap_or(&self.options.config.created);
         text.parse().map_err(|reason: String| failure(ExitClass::BadConfiguration, reason))
     }
 
@@ -149,12 +149,12 @@ impl Start<'_> {
     }
 
     pub(super) fn package_dir(&self, package: &PackageRef) -> Result<PathBuf, LaunchError> {
-        let (name, version) = (&package.unit.name, &package.unit.version);
+        let (name, version) = (&package.id.name, &package.id.version);
         self.store.layout().package(name, version).map_err(|e| self.damaged(package, &e.to_string()))
     }
 
     pub(super) fn damaged(&self, package: &PackageRef, what: &str) -> LaunchError {
-        let text = format!("package {} on node {}: {what}", package.unit, self.options.name);
+        let text = format!("package {} on node {}: {what}", package.id, self.options.name);
         LaunchError::Package(Box::new(package.clone()), failure(ExitClass::PackageError, text))
     }
 
@@ -178,7 +178,7 @@ impl Start<'_> {
             class: spec.entry_class.as_deref(),
             args: &spec.args,
         };
-        command.build(self.dir, &self.options.host).map_err(|error| match error {
+        command.build(self.dir, &self.options.config).map_err(|error| match error {
             CommandError::Job(exit) => LaunchError::Job(exit),
             CommandError::UnreadableJar(error) => {
                 self.damaged(&spec.program, &format!("{} cannot be read: {error}", spec.jar_file))
@@ -197,7 +197,7 @@ impl Start<'_> {
             roles.push((package, Role::Library(jars.collect())));
         }
         let located = roles.into_iter().map(|(package, role)| {
-            Ok(Package { name: package.unit.name.clone(), dir: self.package_dir(package)?, role })
+            Ok(Package { name: package.id.name.clone(), dir: self.package_dir(package)?, role })
         });
         located.collect()
     }
@@ -208,7 +208,7 @@ impl Start<'_> {
     }
 
     pub(super) fn files_of(&self, package: &PackageRef) -> Result<Vec<PathBuf>, LaunchError> {
-        let (name, version) = (&package.unit.name, &package.unit.version);
+        let (name, version) = (&package.id.name, &package.id.version);
         let files = self.store.class_path(name, version, &package.op);
         let files = files.map_err(|e| self.damaged(package, &e.to_string()))?;
         if let Some(gone) = files.iter().find(|file| !file.exists()) {

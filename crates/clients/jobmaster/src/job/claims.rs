@@ -25,7 +25,7 @@ use crate::job::local_state_sweep::LocalStateSweeper;
 use crate::job::master::JobMaster;
 use crate::job::owner::Owner;
 use crate::job::recovery::report_left_attempt;
-use crate::state::Host;
+use crate::state::NodeState;
 use crate::state::kept::RunningAttempt;
 
 /// The most jobs whose records share a lease. A secured store checks every key of the lease whenever a node attaches
@@ -34,7 +34,7 @@ const JOBS_PER_RETENTION: u32 = 100;
 
 /// Claims jobs that are placed here and starts their JobMasters.
 pub(crate) struct Claims<'a> {
-    host: &'a Arc<Host>,
+    node: &'a Arc<NodeState>,
     session: &'a ActiveSession,
     /// The job and epoch of each running task.
     running: HashMap<tokio::task::Id, (JobId, Revision)>,
@@ -53,18 +53,18 @@ pub(crate) struct Claims<'a> {
 
 impl<'a> Claims<'a> {
     /// Creates the claim loop of one session.
-    pub(crate) fn new(host: &'a Arc<Host>, session: &'a ActiveSession) -> Self {
+    pub(crate) fn new(node: &'a Arc<NodeState>, session: &'a ActiveSession) -> Self {
         let (running, masters) = (HashMap::new(), JoinSet::new());
-        let retention = Arc::new(host.job_retention());
+        let retention = Arc::new(node.job_retention());
         Self {
-            host,
+            node,
             session,
             running,
             masters,
             stop: CancellationToken::new(),
             local: LocalJobs::default(),
             nodes: Parsed::default(),
-            witnesses: WitnessChoice::after(host.witnesses.current.borrow().clone()),
+            witnesses: WitnessChoice::after(node.witnesses.current.borrow().clone()),
             retention,
             retained: 0,
         }
@@ -87,7 +87,7 @@ impl<'a> Claims<'a> {
         }
         let me = &self.session.me;
         let scope = Scope::default().and_key(&NodeKey::new(&me.node));
-        let write = self.host.commit(self.session, &scope, |view| say_stopping(view, me));
+        let write = self.node.commit(self.session, &scope, |view| say_stopping(view, me));
         match timeout(SAY_STOPPING, write).await {
             Ok(Ok(())) => {}
             Ok(Err(rejection)) => {
@@ -98,11 +98,11 @@ impl<'a> Claims<'a> {
     }
 
     async fn claim_until_stopped(&mut self) {
-        let mut views = self.host.views.clone();
-        let end = self.host.shutdown.token();
+        let mut views = self.node.views.clone();
+        let end = self.node.shutdown.token();
         let mut again = false;
         let mut backoff = Policy::UNAVAILABLE.start();
-        let mut sweeper = LocalStateSweeper::new(self.host.jobs_dir.parent().unwrap_or(&self.host.jobs_dir));
+        let mut sweeper = LocalStateSweeper::new(self.node.jobs_dir.parent().unwrap_or(&self.node.jobs_dir));
         loop {
             let view = views.borrow_and_update().clone();
             let mut pause = RESCAN_EVERY;
@@ -120,7 +120,7 @@ impl<'a> Claims<'a> {
                 tokio::select! {
                     () = end.cancelled() => return,
                     () = self.session.lost.cancelled() => return,
-                    () = sweeper.sweep_if_due(&*self.host.kv, &self.session.me.node, |job| self.is_running(job)) => {}
+                    () = sweeper.sweep_if_due(&*self.node.kv, &self.session.me.node, |job| self.is_running(job)) => {}
                 }
                 pause = sweeper.due_in();
             }
@@ -160,21 +160,21 @@ impl<'a> Claims<'a> {
     /// Starts a JobMaster for each job that needs one. Returns true if a claim should be retried soon.
     async fn reconcile(&mut self, view: &View) -> bool {
         let me = &self.session.me;
-        self.local.update(view, me, &self.host.work_dir_id);
+        self.local.update(view, me, &self.node.work_dir_id);
         self.update_witnesses(view);
         // Resume the attempts of an earlier session or process. Each JobMaster checks that its epoch is still current.
-        for (job, running) in self.host.kept.take() {
+        for (job, running) in self.node.kept.take() {
             self.start(job, running.epoch, Some(running), None);
         }
         let left = self.local.left.iter().filter(|(job, _)| !self.is_running(job));
         let left: Vec<(JobId, Revision)> = left.map(|(job, epoch)| (job.clone(), *epoch)).collect();
         for (job, epoch) in left {
-            let (host, session, id) = (self.host.clone(), self.session.clone(), job.clone());
+            let (node, session, id) = (self.node.clone(), self.session.clone(), job.clone());
             let report = async move {
-                report_left_attempt(&host, &session, &id, epoch).await;
+                report_left_attempt(&node, &session, &id, epoch).await;
                 false
             };
-            let task = self.masters.spawn(self.host.job_dirs.clone().while_in_use(job.clone(), report));
+            let task = self.masters.spawn(self.node.job_dirs.clone().while_in_use(job.clone(), report));
             self.running.insert(task.id(), (job, epoch));
         }
         // If the response to a claim was lost, the owner record has the epoch.
@@ -190,7 +190,7 @@ impl<'a> Claims<'a> {
             // On a slow store, the earlier claims may have taken so long that this job has moved. Its claim would fail, and
             // cost as much as one that succeeds. The loop continues with the newer view.
             let key = JobKey::new(&job);
-            if mod_revision(&self.host.views.borrow(), &key) != mod_revision(view, &key) {
+            if mod_revision(&self.node.views.borrow(), &key) != mod_revision(view, &key) {
                 break;
             }
             let lease = self.session.lease;
@@ -198,13 +198,13 @@ impl<'a> Claims<'a> {
             self.local.unconfirmed.remove(&job);
             let used = self.local.used(self.running.values().map(|(job, _)| job));
             // An application takes over the process of its standby, so it needs no capacity beside that.
-            let used = used.minus(self.host.standbys.demand(&job));
+            let used = used.minus(self.node.standbys.demand(&job));
             let planner = |view: &View| claim(view, &job, me, lease, used);
             let guess = View::guess(&scope, &[view]);
-            let claimed = commit_from_guess(&*self.host.kv, Some(&guess), &scope, planner).await;
+            let claimed = commit_from_guess(&*self.node.kv, Some(&guess), &scope, planner).await;
             match claimed {
                 Ok((done, after)) => self.start(job, done.result, None, Some(after)),
-                Err(Failure::Refused(rejection)) => {
+                Err(Failure::Rejected(rejection)) => {
                     tracing::debug!(%job, %rejection, "job claim rejected");
                     self.local.rejected.insert(job);
                 }
@@ -234,7 +234,7 @@ impl<'a> Claims<'a> {
         let is_local = |url: &str| own_host == Some(host_of(url));
         let registered = nodes.iter().map(|(_, node)| &node.value);
         if let Some(chosen) = self.witnesses.update(registered, is_local, Boottime::now().as_ms()) {
-            self.host
+            self.node
                 .witnesses
                 .current
                 .send_if_modified(|current| std::mem::replace(current, chosen) != *current);
@@ -242,16 +242,16 @@ impl<'a> Claims<'a> {
     }
 
     fn start(&mut self, id: JobId, epoch: Revision, left: Option<RunningAttempt>, claimed: Option<View>) {
-        let (host, session, stop) = (self.host.clone(), self.session.clone(), self.stop.clone());
-        let owner = Owner::new(host, session, id.clone(), epoch, stop);
+        let (node, session, stop) = (self.node.clone(), self.session.clone(), self.stop.clone());
+        let owner = Owner::new(node, session, id.clone(), epoch, stop);
         if self.retained == JOBS_PER_RETENTION {
-            self.retention = Arc::new(self.host.job_retention());
+            self.retention = Arc::new(self.node.job_retention());
             self.retained = 0;
         }
         self.retained += 1;
         let master = JobMaster { owner, retention: self.retention.clone() };
         let work = Box::pin(master.run(left, claimed));
-        let task = self.masters.spawn(self.host.job_dirs.clone().while_in_use(id.clone(), work));
+        let task = self.masters.spawn(self.node.job_dirs.clone().while_in_use(id.clone(), work));
         self.running.insert(task.id(), (id, epoch));
     }
 }

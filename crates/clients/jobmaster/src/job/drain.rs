@@ -50,8 +50,8 @@ fn needs_savepoint(application: &Job) -> bool {
 
 /// Returns once the started job must leave this node.
 pub(crate) async fn until_drained(owner: &Owner, job: &Job) {
-    let mut views = owner.host.views.clone();
-    let node = &owner.host.options.name;
+    let mut views = owner.node.views.clone();
+    let node = &owner.node.options.name;
     let application = match job.role() {
         JobRole::JobManager | JobRole::HeldJob | JobRole::Check => Some(owner.id.clone()),
         JobRole::TaskManager | JobRole::Standby(_) => job.task_manager().map(|own| own.application),
@@ -84,8 +84,8 @@ pub(crate) async fn until_drained(owner: &Owner, job: &Job) {
 /// Reads this node's drain request. Returns `None` during an outage of the store, in which a job must stay because no
 /// other node could start it.
 async fn read_drain(owner: &Owner) -> Option<View> {
-    let key = NodeDrainKey::new(&owner.host.options.name);
-    View::load(&*owner.host.kv, Scope::default().and_key(&key)).await.ok()
+    let key = NodeDrainKey::new(&owner.node.options.name);
+    View::load(&*owner.node.kv, Scope::default().and_key(&key)).await.ok()
 }
 
 /// Returns true, after a checkpoint, if this process of the application `id` must leave now.
@@ -94,10 +94,10 @@ async fn leaves_with_application(owner: &Owner, view: &View, id: &JobId, own: &J
         return false;
     }
     let key = JobKey::new(id);
-    let Ok(records) = View::load(&*owner.host.kv, Scope::default().and_key(&key)).await else {
+    let Ok(records) = View::load(&*owner.node.kv, Scope::default().and_key(&key)).await else {
         return false;
     };
-    let node = &owner.host.options.name;
+    let node = &owner.node.options.name;
     let Some(application) = records.readable(&key).ok().flatten().map(|found| found.value) else {
         return is_due(owner, view, node, own);
     };
@@ -117,7 +117,7 @@ async fn leaves_with_application(owner: &Owner, view: &View, id: &JobId, own: &J
     }
     // The drain may have been cancelled meanwhile, and the job may have taken a savepoint.
     let Ok(view) =
-        View::load(&*owner.host.kv, Scope::default().and_key(&key).and_all::<NodeDrainKey>()).await
+        View::load(&*owner.node.kv, Scope::default().and_key(&key).and_all::<NodeDrainKey>()).await
     else {
         return false;
     };
@@ -128,13 +128,13 @@ async fn leaves_with_application(owner: &Owner, view: &View, id: &JobId, own: &J
 
 /// Reads from the store, because the watch cache has only this node's jobs. False during an outage.
 async fn has_leaving_process(owner: &Owner, id: &JobId, application: &Job) -> bool {
-    let view = View::load(&*owner.host.kv, move_scope(id, application)).await;
-    view.is_ok_and(|view| application.must_move(&view, id, owner.host.clock.now()))
+    let view = View::load(&*owner.node.kv, move_scope(id, application)).await;
+    view.is_ok_and(|view| application.must_move(&view, id, owner.node.clock.now()))
 }
 
 /// True if one of the processes of this JobMaster's application waits on a draining node.
 pub(crate) async fn must_stop_for_drain(owner: &Owner, job: &Job) -> bool {
-    let view = owner.host.views.borrow().clone();
+    let view = owner.node.views.borrow().clone();
     let closed = view.keys::<NodeDrainKey>().unwrap_or_default();
     let is_any_due = || closed.iter().any(|key| is_due(owner, &view, &key.node, job));
     if !job.is_application() || job.forbids(Restart::Move).is_none() || !is_any_due() {
@@ -145,5 +145,5 @@ pub(crate) async fn must_stop_for_drain(owner: &Owner, job: &Job) -> bool {
 }
 
 fn is_due(owner: &Owner, view: &View, node: &str, job: &Job) -> bool {
-    must_leave(view, node, job, owner.host.clock.now())
+    must_leave(view, node, job, owner.node.clock.now())
 }

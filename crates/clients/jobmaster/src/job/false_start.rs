@@ -32,9 +32,9 @@ pub(super) async fn release_if_node_is_broken(
     if job.has_own_java() && job.false_starts() + 1 >= MAX_FALSE_STARTS {
         return None;
     }
-    let test = owner.host.self_tests.of(job).filter(|_| !was_killed(exit))?;
+    let test = owner.node.self_tests.of(job).filter(|_| !was_killed(exit))?;
     let failure = owner.stop.run_until_cancelled(test.failure_now()).await??;
-    let reason = format!("node {} {}", owner.host.options.name, failure.text);
+    let reason = format!("node {} {}", owner.node.options.name, failure.text);
     let dir = dir.clone();
     let is_false_start = main == Main::NotStarted || blocking(move || failure.explains(&dir)).await;
     is_false_start.then_some(StopReason::Released(reason))

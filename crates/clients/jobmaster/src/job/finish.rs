@@ -47,7 +47,7 @@ impl Finisher<'_> {
                 }
             }
         };
-        let end = self.owner.host.shutdown.token();
+        let end = self.owner.node.shutdown.token();
         let too_late = async {
             end.cancelled().await;
             sleep(LAST_WRITES).await;
@@ -70,7 +70,7 @@ impl Finisher<'_> {
                 Ok(())
             }
             StopReason::Released(reason) if self.stage == Stage::Started => {
-                if let Some(exit) = kills::exit_of(&self.owner.host.jobs_dir, id, epoch).await {
+                if let Some(exit) = kills::exit_of(&self.owner.node.jobs_dir, id, epoch).await {
                     return self.end(JobState::Canceled, exit, false).await;
                 }
                 self.write_last(|view, _| {
@@ -98,7 +98,7 @@ impl Finisher<'_> {
     async fn end(&self, state: JobState, exit: Exit, created: bool) -> Result<(), Rejection> {
         let (id, epoch, now_ms) = (&self.owner.id, self.owner.epoch, now_ms());
         let output = if state == JobState::Failed {
-            output_tail::read(&self.owner.host.jobs_dir, id, epoch).await
+            output_tail::read(&self.owner.node.jobs_dir, id, epoch).await
         } else {
             None
         };
@@ -120,7 +120,7 @@ impl Finisher<'_> {
     /// Records a failure of main(). The job's restart strategy decides whether it restarts or fails.
     async fn main_failed(&self, exit: Exit, created: bool, ran: Duration) -> Result<(), Rejection> {
         let (id, epoch, now_ms, dice) = (&self.owner.id, self.owner.epoch, now_ms(), rand::random());
-        let output = output_tail::read(&self.owner.host.jobs_dir, id, epoch).await;
+        let output = output_tail::read(&self.owner.node.jobs_dir, id, epoch).await;
         let ran_ms = u64::try_from(ran.as_millis()).unwrap_or(u64::MAX);
         let planner = |view: &View, retention| {
             let ending = Ending { state: JobState::Failed, exit: exit.clone(), created, retention, now_ms };
@@ -155,14 +155,14 @@ impl Finisher<'_> {
                     }
                     return Ok(done.result);
                 }
-                Err(Failure::Refused(rejection)) if rejection.class == Class::Unreadable => {
+                Err(Failure::Rejected(rejection)) if rejection.class == Class::Unreadable => {
                     if !std::mem::replace(&mut is_logged, true) {
                         tracing::error!(%rejection, "the job's record is unreadable; writing its outcome once it is repaired");
                         self.uses.end().await;
                     }
                     unreadable.next_delay()
                 }
-                Err(Failure::Refused(rejection)) => {
+                Err(Failure::Rejected(rejection)) => {
                     self.uses.end().await;
                     return Err(rejection);
                 }
@@ -183,7 +183,7 @@ impl Finisher<'_> {
         guess: Option<&View>,
         planner: &(impl Fn(&View, LeaseId) -> Result<Plan<T>, Rejection> + Send + Sync),
     ) -> Result<Committed<T>, Failure> {
-        let kv = &*self.owner.host.kv;
+        let kv = &*self.owner.node.kv;
         let lease = self.retention.lease(kv).await?;
         let done = commit_from_guess(kv, guess, &self.owner.scope(), |view| planner(view, lease)).await;
         if matches!(done, Err(Failure::Store(KvError::Rejected { code: LEASE_NOT_FOUND, .. }))) {

@@ -6,7 +6,7 @@ use client_runtime::now_ms;
 use job_guard::extras::{Extras, Secrets};
 use job_guard::spec::{AttemptDir, Spec};
 use records::jobs::{LaunchSettings, warn};
-use records::nodes::live_servers;
+use records::nodes::live_nodes;
 use records::record::{Exit, ExitClass, Job, JobRole};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -43,7 +43,7 @@ pub(super) async fn launch_as(
 ) -> Result<(Attempt, Spec), StopReason> {
     until_mounted(owner).await?;
     let (spec, extras) = prepare(owner, job, number, role).await?;
-    let (host, at, guard_spec) = (owner.host.clone(), attempt_dir(owner, number), spec.clone());
+    let (node, at, guard_spec) = (owner.node.clone(), attempt_dir(owner, number), spec.clone());
     let right = right_to_run(job);
     let handover = handover(owner, job, number);
     // Killing a main() that has submitted to a session cluster would not stop its job.
@@ -56,12 +56,12 @@ pub(super) async fn launch_as(
         }
         // The guard's exit is watched by this runtime.
         let _entered = runtime.enter();
-        Attempt::start_with(&host.options, &host.pipes, at.clone(), &guard_spec, &extras, right, handover)
+        Attempt::start_with(&node.options, &node.pipes, at.clone(), &guard_spec, &extras, right, handover)
             .inspect_err(|_| at.remove_launch_files())
     })
     .await;
     let attempt = started.map_err(|error| {
-        let text = format!("node {} failed to start the job guard: {error}", owner.host.options.name);
+        let text = format!("node {} failed to start the job guard: {error}", owner.node.options.name);
         not_started(job, failure(ExitClass::CannotStart, text))
     })?;
     if is_killable && role == Role::Active {
@@ -79,7 +79,7 @@ async fn prepare(owner: &Owner, job: &Job, number: u32, role: Role) -> Result<(S
         }
         // A standby does not own the job that it prepares.
         owner.stop.cancelled().await;
-        StopReason::Released(format!("node {} is stopping", owner.host.options.name))
+        StopReason::Released(format!("node {} is stopping", owner.node.options.name))
     };
     let stop = CancellationToken::new();
     let mut preparing = Box::pin(spec(owner, job, number, role, stop.clone()));
@@ -103,9 +103,9 @@ async fn prepare(owner: &Owner, job: &Job, number: u32, role: Role) -> Result<(S
 /// Releases the job unless a missing mount appears soon. It is never failed, because the fault is the node's.
 async fn until_mounted(owner: &Owner) -> Result<(), StopReason> {
     let deadline = Instant::now() + MOUNT_WAIT;
-    while let Some(problem) = owner.host.mounts.problem() {
+    while let Some(problem) = owner.node.mounts.problem() {
         if Instant::now() >= deadline {
-            return Err(StopReason::Released(format!("on node {}, {problem}", owner.host.options.name)));
+            return Err(StopReason::Released(format!("on node {}, {problem}", owner.node.options.name)));
         }
         sleep(MOUNT_POLL).await;
     }
@@ -118,10 +118,10 @@ fn handover(owner: &Owner, job: &Job, number: u32) -> Option<Handover> {
         return None;
     }
     let mut job = job.clone();
-    job.start_time_limit(owner.host.clock.now());
+    job.start_time_limit(owner.node.clock.now());
     job.attempts = vec![records::record::Attempt { number, started_at_ms: now_ms(), ..Default::default() }];
     let secrets = if job.role().is_flink_process() { owner.known_secrets() } else { Secrets::new() };
-    Some(Handover::new(&owner.host.options.name, job, secrets))
+    Some(Handover::new(&owner.node.options.name, job, secrets))
 }
 
 /// Decides whether a launch error fails the job or releases it to another node. Marks a damaged package for repair.
@@ -132,7 +132,7 @@ pub(super) async fn blocked(owner: &Owner, job: &Job, launch_error: LaunchError)
         LaunchError::Java(exit) if others_have_java(owner) => not_started(job, exit),
         LaunchError::Java(exit) => StopReason::failed(exit, false),
         LaunchError::Package(package, exit) => {
-            match mark_corrupt(&owner.host, &owner.session, &package, &exit.text).await {
+            match mark_corrupt(&owner.node, &owner.session, &package, &exit.text).await {
                 Ok(_) => not_started(job, exit),
                 Err(rejection) => rejection.into(),
             }
@@ -141,8 +141,8 @@ pub(super) async fn blocked(owner: &Owner, job: &Job, launch_error: LaunchError)
 }
 
 fn others_have_java(owner: &Owner) -> bool {
-    let servers = live_servers(&owner.host.views.borrow()).unwrap_or_default();
-    servers.iter().any(|(node, record)| node.node != owner.host.options.name && record.java.is_some())
+    let nodes = live_nodes(&owner.node.views.borrow()).unwrap_or_default();
+    nodes.iter().any(|(node, record)| node.node != owner.node.options.name && record.java.is_some())
 }
 
 async fn spec(
@@ -152,19 +152,19 @@ async fn spec(
     role: Role,
     stop: CancellationToken,
 ) -> Result<(Spec, Extras), LaunchError> {
-    let flink = if job.role() == JobRole::SessionJob { owner.host.flink.clone() } else { None };
-    let applications = owner.host.applications.clone();
+    let flink = if job.role() == JobRole::SessionJob { owner.node.flink.clone() } else { None };
+    let applications = owner.node.applications.clone();
     let direct = match &applications {
         Some(node) if job.role().is_flink_process() => {
-            Box::pin(direct::prepare(&owner.host.options, node, &owner.id, job)).await
+            Box::pin(direct::prepare(&owner.node.options, node, &owner.id, job)).await
         }
         Some(_) | None => None,
     };
     let has_private_arguments =
         job.role() == JobRole::Process && (!job.spec.args.is_empty() || has_jvm_options(job));
-    let work_dir = owner.host.jobs_dir.parent().unwrap_or(&owner.host.jobs_dir);
+    let work_dir = owner.node.jobs_dir.parent().unwrap_or(&owner.node.jobs_dir);
     let uses_file = has_private_arguments
-        && Box::pin(owner.host.argument_files.is_present(&owner.host.options, work_dir)).await;
+        && Box::pin(owner.node.argument_files.is_present(&owner.node.options, work_dir)).await;
     let passing = if uses_file { Passing::File } else { Passing::CommandLine };
     let prepared = make_ready(owner, job, attempt, move |start| {
         start.clear_for_files()?;
@@ -199,16 +199,16 @@ pub(super) async fn make_ready<T: Send + 'static>(
     attempt: u32,
     make: impl FnOnce(Start<'_>) -> Result<T, LaunchError> + Send + 'static,
 ) -> Result<T, LaunchError> {
-    let (host, id, job, dir, epoch) =
-        (owner.host.clone(), owner.id.clone(), job.clone(), attempt_dir(owner, attempt), owner.epoch);
+    let (node, id, job, dir, epoch) =
+        (owner.node.clone(), owner.id.clone(), job.clone(), attempt_dir(owner, attempt), owner.epoch);
     let secrets = owner.secrets(&job).await?;
     blocking(move || {
         // An attempt that never gets a job guard leaves files too.
-        drop_old_attempts(&host.jobs_dir.join(id.as_str()), attempt);
+        drop_old_attempts(&node.jobs_dir.join(id.as_str()), attempt);
         drop_stale_attempt(&dir, epoch);
         make(Start {
-            options: &host.options,
-            store: &host.store,
+            options: &node.options,
+            store: &node.store,
             id: &id,
             job: &job,
             attempt,
@@ -222,7 +222,7 @@ pub(super) async fn make_ready<T: Send + 'static>(
 }
 
 pub(super) fn attempt_dir(owner: &Owner, attempt: u32) -> AttemptDir {
-    AttemptDir::at(owner.host.jobs_dir.join(owner.id.as_str()).join(attempt.to_string()))
+    AttemptDir::at(owner.node.jobs_dir.join(owner.id.as_str()).join(attempt.to_string()))
 }
 
 /// Handles a main() that this node could not start, through no fault of the job. The job is released for another try,

@@ -114,7 +114,7 @@ mod tests {
     use kv_types::{Event, EventKind, KeyRange, KeyValue};
     use records::record::{Job, JobOwner, JobSpec, JobState, PackageRef, Placed, RestartStrategy};
     use records::testing::claimable;
-    use records::{TriggerId, UnitId};
+    use records::{PackageId, TriggerId};
 
     use super::*;
 
@@ -129,7 +129,7 @@ mod tests {
     }
 
     fn job(placed: bool) -> Bytes {
-        let program = PackageRef { unit: UnitId::new("p", "1.0.0").unwrap(), op: "op".into() };
+        let program = PackageRef { id: PackageId::new("p", "1.0.0").unwrap(), op: "op".into() };
         let spec = JobSpec {
             engine: Default::default(),
             name: "Main".into(),
@@ -196,13 +196,13 @@ mod tests {
         snapshot.advance(revision, &[put(&JobKey::new(&id(3)), job(true), revision)]);
         assert_eq!(local.update(&snapshot.clone().into(), &me(), "w"), 1);
         assert_eq!(local.claimable(), [id(3)]);
-        // Refused: not tried again until something changes.
+        // Rejected: not tried again until something changes.
         local.rejected.insert(id(3));
         assert!(local.claimable().is_empty());
         snapshot.advance(revision + 1, &[put(&JobKey::new(&id(3)), job(true), revision + 1)]);
         local.update(&snapshot.clone().into(), &me(), "w");
         assert_eq!(local.claimable(), [id(3)]);
-        // A claim whose answer was lost shows as owned; the end of it frees what was refused for want of slots.
+        // A claim whose answer was lost shows as owned; the end of it frees what was rejected for want of slots.
         let owner = to_bytes(&JobOwner {
             node: "n1".into(),
             incarnation: 7,

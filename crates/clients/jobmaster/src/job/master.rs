@@ -46,8 +46,9 @@ impl JobMaster {
     ///
     /// Every log line has the job, the trigger id and the node.
     pub(crate) async fn run(self, left: Option<RunningAttempt>, claimed: Option<View>) -> bool {
-        let Owner { host, id, epoch, .. } = &self.owner;
-        let span = tracing::info_span!("job", job = %id, trigger = Empty, node = host.options.name, epoch);
+        let Owner { node: node_state, id, epoch, .. } = &self.owner;
+        let span =
+            tracing::info_span!("job", job = %id, trigger = Empty, node = node_state.options.name, epoch);
         Box::pin(self.supervise_and_finish(left, claimed)).instrument(span).await
     }
 
@@ -80,8 +81,8 @@ impl JobMaster {
         tracing::Span::current().record("trigger", job.trigger.as_str());
         // The local usage counts are taken before the store records the uses, and held until no process is left.
         let ops: BTreeSet<&str> = job.packages().map(|package| package.op.as_str()).collect();
-        let holds: Vec<UsageGuard> = ops.into_iter().map(|op| owner.host.gates.hold(op)).collect();
-        let (test, began) = (owner.host.self_tests.of(&job), Instant::now());
+        let holds: Vec<UsageGuard> = ops.into_iter().map(|op| owner.node.usage_counts.hold(op)).collect();
+        let (test, began) = (owner.node.self_tests.of(&job), Instant::now());
         let outcome = match job.role() {
             JobRole::JobManager | JobRole::HeldJob | JobRole::Check => {
                 Box::pin(application::start(owner, starter, job, holds)).await

@@ -19,11 +19,11 @@ use crate::engine::hidden::Hidden;
 use crate::engine::process::LaunchError;
 use crate::job::stop_reason::StopReason;
 use crate::packages::copy::load;
-use crate::state::Host;
+use crate::state::NodeState;
 
 /// This node as the owner of one job, in one epoch.
 pub(crate) struct Owner {
-    pub host: Arc<Host>,
+    pub node: Arc<NodeState>,
     /// The session under which the job was claimed.
     pub session: ActiveSession,
     pub id: JobId,
@@ -36,13 +36,13 @@ pub(crate) struct Owner {
 
 impl Owner {
     pub(crate) fn new(
-        host: Arc<Host>,
+        node: Arc<NodeState>,
         session: ActiveSession,
         id: JobId,
         epoch: Revision,
         stop: CancellationToken,
     ) -> Self {
-        Self { host, session, id, epoch, stop, secrets: OnceLock::new() }
+        Self { node, session, id, epoch, stop, secrets: OnceLock::new() }
     }
 
     pub(crate) fn scope(&self) -> Scope {
@@ -51,7 +51,7 @@ impl Owner {
 
     /// Returns the job's record from the watch cache, which may be stale.
     pub(crate) fn cached(&self) -> Option<Job> {
-        Some(self.host.views.borrow().readable(&JobKey::new(&self.id)).ok()??.value)
+        Some(self.node.views.borrow().readable(&JobKey::new(&self.id)).ok()??.value)
     }
 
     /// Reads the job's record from the store and checks the epoch. The watch cache may be stale, and a job that has
@@ -81,7 +81,7 @@ impl Owner {
     async fn read_once(&self) -> Result<Result<Job, Rejection>, StopReason> {
         let mut backoff = Policy::UNAVAILABLE.start();
         let view = loop {
-            match View::load(&*self.host.kv, self.scope()).await {
+            match View::load(&*self.node.kv, self.scope()).await {
                 Ok(view) => break view,
                 Err(_) if self.session.lost.is_cancelled() => {
                     return Err(StopReason::Fenced("registration lost".into()));
@@ -106,11 +106,11 @@ impl Owner {
         scope: &Scope,
         planner: impl Fn(&View) -> Result<Plan<T>, Rejection> + Send + Sync,
     ) -> Result<T, StopReason> {
-        let rejection = match self.host.commit(&self.session, scope, planner).await {
+        let rejection = match self.node.commit(&self.session, scope, planner).await {
             Ok(done) => return Ok(done),
             Err(rejection) => rejection,
         };
-        let view = View::load(&*self.host.kv, self.scope()).await.ok();
+        let view = View::load(&*self.node.kv, self.scope()).await.ok();
         Err(match view.and_then(|view| view.get(&JobCancelKey::new(&self.id)).ok().flatten()) {
             Some(intent) if rejection.class == Class::WrongState => {
                 StopReason::Cancelled(intent.value.reason)
@@ -121,7 +121,7 @@ impl Owner {
 
     /// Writes status information. A rejection means that ownership was lost, which `until_stop_reason` detects.
     pub(crate) async fn note(&self, planner: impl Fn(&View) -> Result<Plan<()>, Rejection> + Send + Sync) {
-        if let Err(rejection) = self.host.commit(&self.session, &self.scope(), planner).await {
+        if let Err(rejection) = self.node.commit(&self.session, &self.scope(), planner).await {
             tracing::debug!(%rejection, "job status update rejected");
         }
     }
@@ -130,7 +130,7 @@ impl Owner {
     pub(crate) async fn write_cancelling(&self) {
         let scope = self.scope();
         let write = self
-            .host
+            .node
             .commit(&self.session, &scope, |view| records::jobs::cancelling(view, &self.id, self.epoch));
         let _ = timeout(CANCELLING_WRITE, write).await;
     }
@@ -144,15 +144,15 @@ impl Owner {
             return Ok(known.clone());
         }
         let failed = |reason: String| {
-            let text = format!("node {} failed to read the job's secrets: {reason}", self.host.options.name);
+            let text = format!("node {} failed to read the job's secrets: {reason}", self.node.options.name);
             LaunchError::Secrets(failure(ExitClass::CannotStart, text))
         };
         let key = SealedSecretsKey::new(&self.id);
-        let view = load(&self.host, &self.session, Scope::default().and_key(&key)).await;
+        let view = load(&self.node, &self.session, Scope::default().and_key(&key)).await;
         let sealed = view.and_then(|view| view.get(&key)).map_err(|rejection| failed(rejection.text))?;
         let sealed = sealed.ok_or_else(|| failed("the placement has none".to_owned()))?;
         let open = |(name, value): (&String, &String)| {
-            let value = self.host.recipient.open(&sealing_context(&self.id, name), value);
+            let value = self.node.recipient.open(&sealing_context(&self.id, name), value);
             Ok((name.clone(), value.map_err(|error| failed(error.to_string()))?))
         };
         let values = sealed.values.iter().map(open).collect::<Result<Secrets, LaunchError>>()?;

@@ -38,20 +38,20 @@ impl<'a> PackageUses<'a> {
         for package in job.packages() {
             let max_bytes = if job.spec.jar_package() == Some(package) {
                 u64::MAX
-            } else if is_content_named(&package.unit) {
+            } else if is_content_named(&package.id) {
                 MAX_HASHED_FILE_BYTES
             } else {
                 continue;
             };
             if let Some(damage) = self.hash(package, max_bytes).await {
-                tracing::warn!(package = %package.unit, damage, "the local copy of a job's package is damaged");
-                match mark_corrupt(&self.owner.host, &self.owner.session, package, &damage).await {
+                tracing::warn!(package = %package.id, damage, "the local copy of a job's package is damaged");
+                match mark_corrupt(&self.owner.node, &self.owner.session, package, &damage).await {
                     Ok(_) => is_damaged = true,
                     // The package is being removed, and gets no repair. Another node may have an intact copy.
-                    Err(rejection) if rejection.class == Class::UnitNotReady => {
-                        let (node, unit) = (&self.owner.host.options.name, &package.unit);
+                    Err(rejection) if rejection.class == Class::PackageNotReady => {
+                        let (node, package_id) = (&self.owner.node.options.name, &package.id);
                         return Err(StopReason::Released(format!(
-                            "package {unit} is damaged on node {node}: {damage}"
+                            "package {package_id} is damaged on node {node}: {damage}"
                         )));
                     }
                     Err(rejection) => return Err(rejection.into()),
@@ -64,14 +64,15 @@ impl<'a> PackageUses<'a> {
     /// Describes the files with wrong bytes. Every other problem of a copy is left to [`ensure`].
     async fn hash(&self, package: &PackageRef, max_bytes: u64) -> Option<String> {
         // This job does not use the copy yet, so it must not delay another job's repair.
-        let _waiting = self.owner.host.gates.wait(&package.op);
-        let PackageRef { unit, op } = package.clone();
-        let hashed = self.owner.host.on_disk(move |store| {
-            let manifest = store.installed(&unit.name, &unit.version).ok()??.manifest;
+        let _waiting = self.owner.node.usage_counts.wait(&package.op);
+        let PackageRef { id: package_id, op } = package.clone();
+        let hashed = self.owner.node.on_disk(move |store| {
+            let manifest = store.installed(&package_id.name, &package_id.version).ok()??.manifest;
             if manifest.total_bytes() > max_bytes {
                 return None;
             }
-            let mut report = store.verify_against(&unit.name, &unit.version, &op, &manifest).ok()??;
+            let mut report =
+                store.verify_against(&package_id.name, &package_id.version, &op, &manifest).ok()??;
             report.files.retain(|_, state| *state == FileState::Corrupt);
             describe_damage(&report)
         });
@@ -102,14 +103,14 @@ impl<'a> PackageUses<'a> {
     }
 
     async fn ensure(&self, package: &PackageRef) -> Result<(), StopReason> {
-        match ensure(&self.owner.host, &self.owner.session, package, Requester::Start(&self.owner.id)).await {
+        match ensure(&self.owner.node, &self.owner.session, package, Requester::Start(&self.owner.id)).await {
             Ok(()) => Ok(()),
-            Err(EnsureError::Refused(rejection)) => Err(rejection.into()),
+            Err(EnsureError::Rejected(rejection)) => Err(rejection.into()),
             Err(EnsureError::Failed(reason)) => {
-                let node = &self.owner.host.options.name;
+                let node = &self.owner.node.options.name;
                 Err(StopReason::Released(format!(
                     "node {node} failed to fetch package {}: {reason}",
-                    package.unit
+                    package.id
                 )))
             }
         }
@@ -117,7 +118,7 @@ impl<'a> PackageUses<'a> {
 
     async fn begin_use(&self, package: &PackageRef, attempt: u32) -> Result<(), StopReason> {
         let params = BeginUse {
-            unit: package.unit.clone(),
+            package: package.id.clone(),
             op: package.op.clone(),
             me: self.owner.session.me.clone(),
             lease: self.owner.session.lease,
@@ -127,23 +128,23 @@ impl<'a> PackageUses<'a> {
             attempt,
             now_ms: now_ms(),
         };
-        let scope = Scope::copy_on(&package.unit, &params.me.node, Some(&self.owner.id))
+        let scope = Scope::copy_on(&package.id, &params.me.node, Some(&self.owner.id))
             .and_key(&JobOwnerKey::new(&self.owner.id));
-        Ok(self.owner.host.commit(&self.owner.session, &scope, |view| begin_use(view, &params)).await?)
+        Ok(self.owner.node.commit(&self.owner.session, &scope, |view| begin_use(view, &params)).await?)
     }
 
     /// Deletes the job's use of a package. If that fails, the key expires with the node's lease.
     async fn end_use(&self, package: &PackageRef) {
         let me = &self.owner.session.me;
-        let scope = Scope::copy_on(&package.unit, &me.node, Some(&self.owner.id));
+        let scope = Scope::copy_on(&package.id, &me.node, Some(&self.owner.id));
         let holder = self.owner.id.as_str();
         let ended = self
             .owner
-            .host
-            .commit(&self.owner.session, &scope, |view| end_use(view, &package.unit, me, holder));
+            .node
+            .commit(&self.owner.session, &scope, |view| end_use(view, &package.id, me, holder));
         if let Err(rejection) = ended.await {
             tracing::debug!(
-                package = %package.unit,
+                package = %package.id,
                 %rejection,
                 "failed to end the package use; it expires with the node lease"
             );

@@ -45,7 +45,7 @@ pub(super) async fn start(
         Ok(started) => started,
         Err(halt) => return Outcome::new(halt, Stage::CannotStart),
     };
-    job.start_time_limit(owner.host.clock.now());
+    job.start_time_limit(owner.node.clock.now());
     let (epoch, started_at) = (owner.epoch, Instant::now());
     let running =
         RunningAttempt { job, epoch, attempt, spec, started_at, is_created: false, is_left: false, holds };
@@ -54,7 +54,7 @@ pub(super) async fn start(
 
 /// Returns when the attempt has no live processes, or is handed over.
 pub(super) async fn supervise(owner: &Owner, starter: &mut Starter<'_>, running: RunningAttempt) -> Outcome {
-    let metrics = &owner.host.metrics;
+    let metrics = &owner.node.metrics;
     let (started_at, may_move) = (running.started_at, running.job.spec.may_move());
     metrics.running.inc();
     let (outcome, end) = watch(owner, starter, running).await;
@@ -77,7 +77,7 @@ async fn watch(
 ) -> (Outcome, Option<&'static str>) {
     let RunningAttempt { job, attempt, spec, is_created, is_left, .. } = &mut running;
     let dir = attempt.dir().clone();
-    let store_ca = store_ca::keep_current(owner.host.applications.as_deref(), dir.clone());
+    let store_ca = store_ca::keep_current(owner.node.applications.as_deref(), dir.clone());
     let is_task_manager = job.role() == JobRole::TaskManager;
     let mut watchdog = Watchdog::new(owner);
     let permit = (spec.attempt, attempt.permit());
@@ -99,7 +99,7 @@ async fn watch(
         Ok(Some(ExitRecord { error: Some(error), .. })) => {
             let reason = not_started(
                 job,
-                failure(ExitClass::CannotStart, format!("node {}: {error}", owner.host.options.name)),
+                failure(ExitClass::CannotStart, format!("node {}: {error}", owner.node.options.name)),
             );
             (Outcome { reason, stage: Stage::CannotStart, usage }, None)
         }

@@ -46,10 +46,10 @@ pub(super) async fn explain_wait(owner: &Owner, dir: &AttemptDir) -> ! {
 /// Says why an attempt has ended through no fault of its program.
 pub(super) fn why_lost(owner: &Owner, dir: &AttemptDir) -> String {
     wait_reason(owner, dir).unwrap_or_else(|| {
-        format!("node {} lost its lease, or the job guard was killed", owner.host.options.name)
+        format!("node {} lost its lease, or the job guard was killed", owner.node.options.name)
     })
 }
 
 fn wait_reason(owner: &Owner, dir: &AttemptDir) -> Option<String> {
-    Some(format!("on node {}, {}", owner.host.options.name, dir.wait_reason()?))
+    Some(format!("on node {}, {}", owner.node.options.name, dir.wait_reason()?))
 }

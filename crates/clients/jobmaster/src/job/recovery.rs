@@ -24,7 +24,7 @@ use crate::config::NodeOptions;
 use crate::engine::process::{judge, was_created};
 use crate::job::{kills, output_tail};
 use crate::node_error::NodeError;
-use crate::state::Host;
+use crate::state::NodeState;
 use crate::supervisor::attempt::to_record;
 use crate::supervisor::work_dir::{Leftover, attempts_of, await_readable, kill_left};
 
@@ -40,8 +40,8 @@ pub(crate) struct Reporter<'a> {
 }
 
 impl<'a> Reporter<'a> {
-    pub(crate) fn of(host: &'a Host) -> Self {
-        Self { kv: &*host.kv, jobs_dir: &host.jobs_dir, job_retention: host.options.job_retention }
+    pub(crate) fn of(node: &'a NodeState) -> Self {
+        Self { kv: &*node.kv, jobs_dir: &node.jobs_dir, job_retention: node.options.job_retention }
     }
 
     /// Returns the lease that expires the record of an ended job, or 0 if such records are kept forever.
@@ -92,11 +92,16 @@ async fn report(reporter: Reporter<'_>, leftovers: Vec<Leftover>) {
 
 /// Resolves a job that an earlier incarnation on this work directory owns, and that has no running attempt. Reports its
 /// exit if there is one, and otherwise ends the epoch, so that the job is placed again.
-pub(crate) async fn report_left_attempt(host: &Host, session: &ActiveSession, job: &JobId, epoch: Revision) {
-    let job_dir = host.jobs_dir.join(job.as_str());
+pub(crate) async fn report_left_attempt(
+    node: &NodeState,
+    session: &ActiveSession,
+    job: &JobId,
+    epoch: Revision,
+) {
+    let job_dir = node.jobs_dir.join(job.as_str());
     match blocking(move || kill_and_read_exit(&job_dir, epoch)).await {
         Ok(Some((dir, spec, exit))) => {
-            if report_end(Reporter::of(host), job, &dir, &spec, &exit).await {
+            if report_end(Reporter::of(node), job, &dir, &spec, &exit).await {
                 return;
             }
         }
@@ -107,7 +112,7 @@ pub(crate) async fn report_left_attempt(host: &Host, session: &ActiveSession, jo
         }
     }
     let reason =
-        format!("node {} registered again, and the job has no live processes there", host.options.name);
+        format!("node {} registered again, and the job has no live processes there", node.options.name);
     let scope = Scope::default().and_job(job);
     let end_epoch = |view: &View| match view.get(&JobOwnerKey::new(job))? {
         // A release would claim more than is known: Flink may still be processing a submission.
@@ -118,7 +123,7 @@ pub(crate) async fn report_left_attempt(host: &Host, session: &ActiveSession, jo
         }
         _ => release_job(view, Release::new(job, epoch, &reason, now_ms())),
     };
-    match host.commit(session, &scope, end_epoch).await {
+    match node.commit(session, &scope, end_epoch).await {
         Ok(()) => tracing::info!(%job, epoch, "an earlier attempt has no live processes; released the job"),
         Err(rejection) => {
             tracing::info!(%job, epoch, %rejection, "release of an earlier attempt was rejected")
@@ -205,7 +210,7 @@ async fn report_end(
         };
         match outcome.await {
             Ok(()) => return true,
-            Err(Failure::Refused(rejection)) => {
+            Err(Failure::Rejected(rejection)) => {
                 tracing::info!(%job, epoch, %rejection, "the recovered outcome of an attempt was rejected");
                 return true;
             }

@@ -45,7 +45,7 @@ pub(super) async fn maintain_owner(
             }
             return std::future::pending().await;
         }
-        let mut witnesses = owner.host.witnesses.current.subscribe();
+        let mut witnesses = owner.node.witnesses.current.subscribe();
         loop {
             let fence = fence(owner, witnesses.borrow_and_update().clone());
             if !permit.has_only(&fence) {
@@ -65,8 +65,8 @@ pub(super) async fn maintain_owner(
 }
 
 fn fence(owner: &Owner, witnesses: Vec<Witness>) -> Fence {
-    let mut fence = owner.host.pipes.leased_fence();
-    let outage = owner.host.options.host.outage_timeout;
+    let mut fence = owner.node.pipes.leased_fence();
+    let outage = owner.node.options.config.outage_timeout;
     if !witnesses.is_empty() && !outage.is_zero() && fence.ttl_ms <= MAX_TTL_MS {
         (fence.witnesses, fence.outage_ms) = (witnesses, outage.as_millis() as u64);
     }
@@ -80,14 +80,14 @@ pub(super) fn hand_over(owner: &Owner, running: RunningAttempt, halt: &StopReaso
     let outlives_lease =
         right_to_run(&running.job) == RightToRun::Kept || running.attempt.permit().has_witnesses();
     let is_restart = matches!(halt, StopReason::Released(_) | StopReason::Fenced(_))
-        && owner.host.shutdown.is_restart()
+        && owner.node.shutdown.is_restart()
         && running.attempt.is_reattachable();
     if !(is_restart || (is_lost && outlives_lease)) {
         return Some(running);
     }
     let cause = if is_restart { "the process is restarting" } else { "lost the node lease" };
     tracing::info!(attempt = running.spec.attempt, "{cause}; keeping main() running");
-    owner.host.kept.leave(owner.id.clone(), running);
+    owner.node.kept.leave(owner.id.clone(), running);
     None
 }
 
@@ -97,7 +97,7 @@ pub(super) async fn stop_attempt(
     attempt: &mut Attempt,
     halt: &StopReason,
 ) -> Option<ExitRecord> {
-    let options = &owner.host.options.host;
+    let options = &owner.node.options.config;
     let grace = match halt {
         StopReason::Fenced(_) => Duration::ZERO,
         StopReason::Released(_) => options.stop_timeout,

@@ -68,7 +68,7 @@ impl<'a> Starter<'a> {
             self.uses.begin(job, job.attempt + 1).await?;
             until_may_start(owner, job).await;
             count_attempt(owner, job, |view| {
-                start_attempt(view, &owner.id, owner.epoch, owner.host.clock.now())
+                start_attempt(view, &owner.id, owner.epoch, owner.node.clock.now())
             })
             .await
         };
@@ -89,7 +89,7 @@ impl<'a> Starter<'a> {
         let packages = Vec::from_iter(job.packages().cloned().collect::<BTreeSet<_>>());
         let scope = Scope::start_with_uses(&self.owner.id, &packages, &self.owner.session.me.node);
         // Taken before the disk is checked, so that the preconditions detect any repair in between.
-        let guess = View::guess(&scope, &[&claimed, &self.owner.host.views.borrow()]);
+        let guess = View::guess(&scope, &[&claimed, &self.owner.node.views.borrow()]);
         for package in &packages {
             if !self.is_intact(package).await {
                 return None;
@@ -103,21 +103,21 @@ impl<'a> Starter<'a> {
                 &self.owner.id,
                 self.owner.epoch,
                 self.owner.session.lease,
-                self.owner.host.clock.now(),
+                self.owner.node.clock.now(),
             )
         };
-        let (done, after) = try_commit_on_guess(&*self.owner.host.kv, &guess, planner).await.ok()??;
+        let (done, after) = try_commit_on_guess(&*self.owner.node.kv, &guess, planner).await.ok()??;
         self.known = Some(after);
         Some(done.result)
     }
 
     /// True if the package is on disk and passes the quick check. It locks as [`crate::packages::copy::ensure`] does.
     async fn is_intact(&self, package: &PackageRef) -> bool {
-        let waiting = self.owner.host.gates.wait(&package.op);
-        let lock = self.owner.host.turns.of(&package.op).lock_owned().await;
-        let PackageRef { unit, op } = package.clone();
-        let is_intact = self.owner.host.on_disk(move |store| {
-            let (name, version) = (&unit.name, &unit.version);
+        let waiting = self.owner.node.usage_counts.wait(&package.op);
+        let lock = self.owner.node.turns.of(&package.op).lock_owned().await;
+        let PackageRef { id: package_id, op } = package.clone();
+        let is_intact = self.owner.node.on_disk(move |store| {
+            let (name, version) = (&package_id.name, &package_id.version);
             matches!(store.installed(name, version), Ok(Some(found)) if found.op == op)
                 && matches!(store.quick_verify(name, version), Ok(Some(report)) if report.damage().next().is_none())
         });
@@ -147,7 +147,7 @@ pub(super) async fn until_may_start(owner: &Owner, job: &Job) {
         sleep(SUCCESSOR_PAUSE).await;
     }
     // A guard acts shortly before its deadline. From then until the next renewal, it would kill a new attempt at once.
-    while job_guard::due_before(owner.host.pipes.deadline()).left().is_zero() {
+    while job_guard::due_before(owner.node.pipes.deadline()).left().is_zero() {
         sleep(RENEWAL_POLL).await;
     }
 }

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use kv_types::Revision;
 use records::jobs::time_limit_exit;
-use records::keys::{JobCancelKey, JobOwnerKey, UnitKey};
+use records::keys::{JobCancelKey, JobOwnerKey, PackageKey};
 use records::nodes::leaves_at;
-use records::record::{Exit, ExitClass, Job, JobState, PackageRef, UnitState};
+use records::record::{Exit, ExitClass, Job, JobState, PackageRef, PackageState};
 use records::{Class, JobId, Rejection, View};
 use tokio::time::sleep;
 
@@ -82,7 +82,9 @@ impl From<Rejection> for StopReason {
     fn from(rejection: Rejection) -> Self {
         match rejection.class {
             Class::Fenced | Class::NotFound => Self::Fenced(rejection.text),
-            Class::UnitNotReady => Self::failed(failure(ExitClass::UnitNotReady, rejection.text), false),
+            Class::PackageNotReady => {
+                Self::failed(failure(ExitClass::PackageNotReady, rejection.text), false)
+            }
             // A pending cancellation (see `or_cancelled`), a second start that the restart strategy forbids, or a
             // record of a newer version. Release the job, so that a dispatcher decides.
             _ => Self::Released(rejection.text),
@@ -105,13 +107,15 @@ fn reason_in(view: &View, id: &JobId, epoch: Revision, job: &Job, main_started: 
         return None;
     }
     let Some(owner) = owner else { return Some(StopReason::Fenced(format!("epoch {epoch} is over"))) };
-    let forced = |package: &&PackageRef| match view.get(&UnitKey::new(&package.unit)) {
-        Ok(Some(unit)) => unit.op != package.op || unit.state == UnitState::Purging,
+    let forced = |package: &&PackageRef| match view.get(&PackageKey::new(&package.id)) {
+        Ok(Some(package_record)) => {
+            package_record.op != package.op || package_record.state == PackageState::Purging
+        }
         Ok(None) => true,
         Err(_) => false,
     };
     if let Some(package) = job.packages().find(forced) {
-        let text = format!("package {} was removed by force", package.unit);
+        let text = format!("package {} was removed by force", package.id);
         return Some(StopReason::failed(failure(ExitClass::PackageRemoved, text), false));
     }
     let is_drained = !main_started && leaves_at(view, &owner.node, job).is_ok_and(|at_ms| at_ms.is_some());
@@ -126,7 +130,7 @@ fn drained(node: &str) -> StopReason {
 async fn until_out_of_time(owner: &Owner, job: &Job) {
     /// Steady time catches up at once after the host was suspended.
     const LONGEST_SLEEP_MS: u64 = 5_000;
-    let clock = &owner.host.clock;
+    let clock = &owner.node.clock;
     let Some(end) = job.time_limit(clock.now()) else { return std::future::pending().await };
     while let left_ms @ 1.. = end.left_ms(clock.now()) {
         sleep(Duration::from_millis(left_ms.min(LONGEST_SLEEP_MS))).await;
@@ -135,7 +139,7 @@ async fn until_out_of_time(owner: &Owner, job: &Job) {
 
 /// Waits until the job must stop running on this node, and returns the reason.
 pub(crate) async fn until_stop_reason(owner: &Owner, job: &Job, main_started: bool) -> StopReason {
-    let mut views = owner.host.views.clone();
+    let mut views = owner.node.views.clone();
     let lost = &owner.session.lost;
     let mut out_of_time = pin!(until_out_of_time(owner, job));
     let mut must_leave = Box::pin(until_drained(owner, job));
@@ -150,11 +154,11 @@ pub(crate) async fn until_stop_reason(owner: &Owner, job: &Job, main_started: bo
             () = lost.cancelled() => return StopReason::Fenced("this node lost its registration".into()),
             () = &mut out_of_time => return StopReason::failed(time_limit_exit(job), false),
             () = owner.stop.cancelled() => {
-                return StopReason::Released(format!("node {} is stopping", owner.host.options.name));
+                return StopReason::Released(format!("node {} is stopping", owner.node.options.name));
             }
-            () = &mut must_leave, if main_started && job.spec.may_move() => return drained(&owner.host.options.name),
+            () = &mut must_leave, if main_started && job.spec.may_move() => return drained(&owner.node.options.name),
             changed = views.changed() => if changed.is_err() {
-                return StopReason::Released(format!("node {} is stopping", owner.host.options.name));
+                return StopReason::Released(format!("node {} is stopping", owner.node.options.name));
             }
         }
     }

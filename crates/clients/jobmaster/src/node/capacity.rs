@@ -4,11 +4,11 @@ use job_guard::cgroup;
 use records::record::{Cpus, Enforcement, Memory, Offer};
 use rustix::thread::sched_getaffinity;
 
-use crate::config::HostConfig;
+use crate::config::NodeConfig;
 use crate::config::resources::host_memory;
 
 /// Returns the offer, and logs it. It may move this process into another control group.
-pub(super) fn detect(host: &HostConfig) -> Offer {
+pub(super) fn detect(host: &NodeConfig) -> Offer {
     let problem = cgroup::enable_controllers().err();
     let (config, (memory_limit, cpu_limit)) = (&host.resources, cgroup::ceilings());
     let cores = sched_getaffinity(None).map_or(1, |cpus| cpus.count());

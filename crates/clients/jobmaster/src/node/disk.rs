@@ -12,7 +12,7 @@ use rustix::fs::{StatVfsMountFlags, statvfs};
 use server_runtime::ByteSize;
 
 use crate::blocking::blocking;
-use crate::state::Host;
+use crate::state::NodeState;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The space and the inodes that an attempt needs to start, whatever `icp.min-free` is.
@@ -20,20 +20,22 @@ const MIN_FREE: ByteSize = ByteSize(64 << 10);
 const MIN_FREE_INODES: u64 = 32;
 
 /// Runs until it is dropped.
-pub(super) async fn report(host: Arc<Host>, session: ActiveSession) {
+pub(super) async fn report(node_state: Arc<NodeState>, session: ActiveSession) {
     let key = NodeKey::new(&session.me.node);
-    let reserve = ByteSize(host.options.host.min_free.0.max(MIN_FREE.0));
+    let reserve = ByteSize(node_state.options.config.min_free.0.max(MIN_FREE.0));
     let mut reported = None;
     loop {
-        let node = host.clone();
+        let node = node_state.clone();
         let found =
-            blocking(move || node.mounts.problem().or(problem(&node.options.host.work_dir, reserve))).await;
+            blocking(move || node.mounts.problem().or(problem(&node.options.config.work_dir, reserve))).await;
         let record = |view: &View| {
             let Some(mut node) = view.get(&key)?.map(|node| node.value) else { return Ok(Plan::already(())) };
             node.set_disk_problem(found.as_deref());
             nodes::update(view, &session.me, &node)
         };
-        if found != reported && host.commit(&session, &Scope::default().and_key(&key), record).await.is_ok() {
+        if found != reported
+            && node_state.commit(&session, &Scope::default().and_key(&key), record).await.is_ok()
+        {
             match &found {
                 Some(problem) => tracing::warn!(problem, "a disk has a problem; taking no new jobs"),
                 None => tracing::info!("the disks are usable again"),

@@ -34,10 +34,10 @@ use kv_client::Kv;
 use kv_types::LeaseId;
 use package_files::Fetcher;
 use package_files::peer::Peers;
-use records::frozen::refuse_if_frozen;
+use records::frozen::reject_if_frozen;
 use records::keys::{FrozenKey, NodeKey, NodeSeenKey};
 use records::nodes::mark_stopped;
-use records::record::{Node as NodeRecord, Offer, Role, UnitState};
+use records::record::{Node as NodeRecord, Offer, PackageState, Role};
 use records::{Class, Failure, Scope, View, commit};
 use retry_policy::Policy;
 use server_runtime::security::Security;
@@ -62,7 +62,7 @@ use crate::node::registrar::{LeaseTiming, Registrar};
 use crate::node_error::NodeError;
 use crate::packages::agent::PackageAgent;
 use crate::packages::{gc, orphans};
-use crate::state::Host;
+use crate::state::NodeState;
 use crate::state::inspections::Inspections;
 use crate::state::kept::KeptAttempts;
 use crate::state::locks::OperationLocks;
@@ -83,7 +83,7 @@ const PROTECT_AFTER: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 #[doc(alias("JobMasterContainerRunner", "JobMaster"))]
 pub struct Node {
-    host: Arc<Host>,
+    node: Arc<NodeState>,
     address: SocketAddr,
     readiness: Readiness,
     metrics: Metrics,
@@ -99,23 +99,23 @@ impl Node {
     /// the shutdown. The store need not be reachable yet; `/readyz` reports what the node is waiting for.
     pub async fn start(kv: Arc<dyn Kv>, options: NodeOptions, shutdown: Shutdown) -> Result<Self, NodeError> {
         let port = prepare(&options)?;
-        let flink = Flink::of(&options.host)?;
+        let flink = Flink::of(&options.config)?;
         let listener = port.bind().await?;
         let address = listener
             .local_addr()
-            .map_err(|source| NodeError::Io { path: options.host.work_dir.clone(), source })?;
+            .map_err(|source| NodeError::Io { path: options.config.work_dir.clone(), source })?;
         let advertised = options.advertised(address);
         let tls = port.protection.security.tls().cloned();
         let witnesses = Witnesses::new(&port.protection.transport(), tls, &options.name, &advertised)
             .map_err(|error| ConfigError::invalid("tls", error.to_string()))?;
-        let (path, name) = (options.host.work_dir.clone(), options.name.clone());
+        let (path, name) = (options.config.work_dir.clone(), options.name.clone());
         let (work_dir, survivors) = blocking(move || reattach::take_over(&path, &name)).await?;
         let leftovers = reattach::kill_leftovers(work_dir.clone(), &survivors);
         let pipes = GuardPipes::default();
         pipes.inherit(promises::of_predecessor(work_dir.path()));
         let attempts = reattach::attach(&pipes, survivors);
         let inherited: BTreeSet<_> = pipes.fences().iter().map(|fence| fence.lease).collect();
-        let keep_alive = options.host.keep_alive;
+        let keep_alive = options.config.keep_alive;
         let protects = async {
             sleep(PROTECT_AFTER).await;
             protect(&*kv, &pipes, &witnesses, &inherited, keep_alive, work_dir.path()).await
@@ -138,14 +138,14 @@ impl Node {
         let role =
             if options.roles.contains(&Role::Dispatcher) { ClockRole::Dispatcher } else { ClockRole::Node };
         let installations = applications.as_ref().map(|it| &it.installations);
-        let host = Arc::new(Host {
+        let node_state = Arc::new(NodeState {
             argument_files: Default::default(),
-            self_tests: SelfTests::new(&options.host, flink.as_deref(), installations),
+            self_tests: SelfTests::new(&options.config, flink.as_deref(), installations),
             clock: MemberClock::start(kv.clone(), role, &options.name, &shutdown),
             kv: with_known_nodes(kv, views.clone()),
             fetcher: Fetcher::with_peers(store.clone(), Peers::new(port.protection.transport()), &advertised),
             store,
-            gates: UsageCounts::default(),
+            usage_counts: UsageCounts::default(),
             creates: UsageCounts::default(),
             uploads: Uploads::default(),
             given: FanOut::default(),
@@ -179,28 +179,35 @@ impl Node {
             shutdown: shutdown.clone(),
             options,
         });
-        reattach::adopt(&host, attempts);
-        metrics.with(|registry| registry.register_collector(Box::new(OutageGauges(host.pipes.clone()))));
-        let app = api::routes(host.clone()).merge(ops_routes(metrics.clone(), readiness.clone()));
+        reattach::adopt(&node_state, attempts);
+        metrics
+            .with(|registry| registry.register_collector(Box::new(OutageGauges(node_state.pipes.clone()))));
+        let app = api::routes(node_state.clone()).merge(ops_routes(metrics.clone(), readiness.clone()));
         let security = port.protection.security.clone();
-        tokio::spawn(report_security(host.kv.clone(), security.clone(), host.session.clone()));
-        tokio::spawn(report_failures(host.kv.clone(), host.rounds.clone(), host.session.clone()));
-        port.serve(listener, app, host.kv.clone(), &shutdown);
-        tokio::spawn(shutdown.token().run_until_cancelled_owned(self_tests::run(host.clone())));
-        tokio::spawn(shutdown.token().run_until_cancelled_owned(files::run(host.clone())));
-        if let Some(flink) = host.flink.clone() {
-            let polls = flink.clone().poll(CancelledJobs::new(host.kv.clone()));
-            let kv = host.kv.clone();
+        tokio::spawn(report_security(node_state.kv.clone(), security.clone(), node_state.session.clone()));
+        tokio::spawn(report_failures(
+            node_state.kv.clone(),
+            node_state.rounds.clone(),
+            node_state.session.clone(),
+        ));
+        port.serve(listener, app, node_state.kv.clone(), &shutdown);
+        tokio::spawn(shutdown.token().run_until_cancelled_owned(self_tests::run(node_state.clone())));
+        tokio::spawn(shutdown.token().run_until_cancelled_owned(files::run(node_state.clone())));
+        if let Some(flink) = node_state.flink.clone() {
+            let polls = flink.clone().poll(CancelledJobs::new(node_state.kv.clone()));
+            let kv = node_state.kv.clone();
             let tasks = async move { tokio::join!(flink_leader::follow(&*kv, &flink.cluster), polls) };
             tokio::spawn(shutdown.token().run_until_cancelled_owned(tasks));
         }
-        if let Some(node) = host.applications.clone() {
+        if let Some(node) = node_state.applications.clone() {
             tokio::spawn(
-                shutdown.token().run_until_cancelled_owned(direct::keep_archives(host.options.clone(), node)),
+                shutdown
+                    .token()
+                    .run_until_cancelled_owned(direct::keep_archives(node_state.options.clone(), node)),
             );
         }
         let runner = Runner {
-            host: host.clone(),
+            node: node_state.clone(),
             work_dir,
             inherited,
             readiness: readiness.clone(),
@@ -209,7 +216,7 @@ impl Node {
             offer,
         };
         shutdown.spawn("container runner", runner.run(session_in));
-        Ok(Self { host, address, readiness, metrics })
+        Ok(Self { node: node_state, address, readiness, metrics })
     }
 
     /// Returns the address that the node API listens on.
@@ -219,17 +226,17 @@ impl Node {
 
     /// Watches the node's current session, which is `None` while it is not registered.
     pub fn session(&self) -> watch::Receiver<Option<Session>> {
-        self.host.session.clone()
+        self.node.session.clone()
     }
 
     /// Returns the witness id of the dispatcher that hosts this node.
     pub fn witness_id(&self) -> String {
-        NodeRecord::witness_id_of(&self.host.options.name, &self.host.work_dir_id)
+        NodeRecord::witness_id_of(&self.node.options.name, &self.node.work_dir_id)
     }
 
     /// Returns the clock, which the dispatcher that hosts this node shares.
     pub fn clock(&self) -> MemberClock {
-        self.host.clock.clone()
+        self.node.clock.clone()
     }
 
     /// Returns the conditions that `/readyz` reports.
@@ -249,7 +256,7 @@ fn prepare(options: &NodeOptions) -> Result<NodePort, NodeError> {
     kernel::check()?;
     shared_mounts(options)?;
     sandbox::check(options)?;
-    Installations::of(&options.host)?;
+    Installations::of(&options.config)?;
     NodePort::load(options)
 }
 
@@ -269,7 +276,7 @@ async fn protect(
 struct Runner {
     offer: Offer,
     security: Security,
-    host: Arc<Host>,
+    node: Arc<NodeState>,
     work_dir: Arc<WorkDir>,
     /// The leases of earlier processes on which running attempts depend.
     inherited: BTreeSet<LeaseId>,
@@ -280,18 +287,24 @@ struct Runner {
 impl Runner {
     async fn run(self, sessions: watch::Sender<Option<Session>>) {
         // These go on during a shutdown, which a job that is slow to stop can prolong.
-        let Host { kv, pipes, witnesses, options, .. } = &*self.host;
-        let protects =
-            protect(&**kv, pipes, witnesses, &self.inherited, options.host.keep_alive, self.work_dir.path());
+        let NodeState { kv, pipes, witnesses, options, .. } = &*self.node;
+        let protects = protect(
+            &**kv,
+            pipes,
+            witnesses,
+            &self.inherited,
+            options.config.keep_alive,
+            self.work_dir.path(),
+        );
         let protects = async { tokio::join!(protects, self.detach_on_restart()).0 };
         tokio::select! {
             biased;
             never = protects => match never {},
             () = Box::pin(self.run_sessions(sessions)) => {}
         }
-        let (kept, grace) = (&self.host.kept, self.host.options.host.stop_timeout);
-        if self.host.shutdown.is_restart() {
-            self.host.pipes.detach();
+        let (kept, grace) = (&self.node.kept, self.node.options.config.stop_timeout);
+        if self.node.shutdown.is_restart() {
+            self.node.pipes.detach();
             kept.end_unreattachable(grace).await;
         } else {
             kept.end(grace).await;
@@ -300,26 +313,26 @@ impl Runner {
 
     /// From then on, the attempts survive even an exit that does not wait for every task.
     async fn detach_on_restart(&self) {
-        self.host.shutdown.begun().await;
-        if self.host.shutdown.is_restart() {
-            self.host.pipes.detach();
+        self.node.shutdown.begun().await;
+        if self.node.shutdown.is_restart() {
+            self.node.pipes.detach();
         }
     }
 
     async fn run_sessions(&self, sessions: watch::Sender<Option<Session>>) {
-        let end = self.host.shutdown.token();
+        let end = self.node.shutdown.token();
         let mind = || {
-            self.host.kept.enforce(
-                self.host.views.clone(),
-                || self.host.clock.known(),
-                self.host.options.host.cancel_grace,
+            self.node.kept.enforce(
+                self.node.views.clone(),
+                || self.node.clock.known(),
+                self.node.options.config.cancel_grace,
             )
         };
         let waiting = |reason: &str| self.readiness.waiting("registration", reason);
         let prepared = async {
-            self.host.clock.until_current(waiting).await;
+            self.node.clock.until_current(waiting).await;
             self.deregister_predecessor().await;
-            recovery::report_owned(Reporter::of(&self.host), Some(&self.work_dir.id)).await;
+            recovery::report_owned(Reporter::of(&self.node), Some(&self.work_dir.id)).await;
             self.sweep().await;
         };
         tokio::select! {
@@ -344,15 +357,15 @@ impl Runner {
             self.serve_session(&session).await;
             if end.is_cancelled() {
                 let lost = session.lost.cancelled();
-                tokio::select! { () = lost => {}, () = until_drained(&self.host.options.drained, me) => {} }
+                tokio::select! { () = lost => {}, () = until_drained(&self.node.options.drained, me) => {} }
                 sessions.send_replace(None);
-                if self.host.shutdown.is_restart() && self.host.kept.has_reattachable() {
+                if self.node.shutdown.is_restart() && self.node.kept.has_reattachable() {
                     self.leave_to_successor(&session).await;
                 } else {
-                    if self.host.shutdown.is_restart() {
-                        reattach::reserve_briefly(&*self.host.kv, me, self.host.options.lease).await;
+                    if self.node.shutdown.is_restart() {
+                        reattach::reserve_briefly(&*self.node.kv, me, self.node.options.lease).await;
                     }
-                    session.revoke(&*self.host.kv, LAST_WRITES).await;
+                    session.revoke(&*self.node.kv, LAST_WRITES).await;
                 }
                 session.lost.cancel();
                 return;
@@ -366,7 +379,7 @@ impl Runner {
     /// Ends the previous process's registration, whose lease registering would otherwise revoke.
     async fn deregister_predecessor(&self) {
         let mut backoff = Policy::UNAVAILABLE.start();
-        let (kv, name) = (&*self.host.kv, &self.host.options.name);
+        let (kv, name) = (&*self.node.kv, &self.node.options.name);
         while !self.inherited.is_empty()
             && let Err(error) =
                 reattach::deregister(kv, name, |held| self.inherited.contains(&held.lease)).await
@@ -379,7 +392,7 @@ impl Runner {
     /// Ends the registration and renews the lease, so that the next process has all of its time. That process repeats what
     /// fails here.
     async fn leave_to_successor(&self, session: &ActiveSession) {
-        let (kv, me) = (&*self.host.kv, &session.me);
+        let (kv, me) = (&*self.node.kv, &session.me);
         let writes = async {
             let scope =
                 Scope::default().and_key(&NodeKey::new(&me.node)).and_key(&NodeSeenKey::new(&me.node));
@@ -387,7 +400,7 @@ impl Runner {
             reattach::deregister(kv, &me.node, |held| held.lease == session.lease).await?;
             let sent_at = Boottime::now();
             if kv.lease_keep_alive(session.lease).await?.is_some() {
-                self.host.pipes.renewed(session.lease, sent_at);
+                self.node.pipes.renewed(session.lease, sent_at);
             }
             Ok::<_, records::Failure>(())
         };
@@ -396,31 +409,31 @@ impl Runner {
     }
 
     fn registrar(&self) -> Registrar {
-        let options = &self.host.options;
-        let node = record::describe(&self.host, &self.work_dir, self.address, &self.security, &self.offer);
+        let options = &self.node.options;
+        let node = record::describe(&self.node, &self.work_dir, self.address, &self.security, &self.offer);
         Registrar {
-            kv: self.host.kv.clone(),
+            kv: self.node.kv.clone(),
             name: options.name.clone(),
             node,
             pace: LeaseTiming {
                 ttl: options.lease,
-                keep_alive: options.host.keep_alive,
-                margin: options.host.lease_margin,
+                keep_alive: options.config.keep_alive,
+                margin: options.config.lease_margin,
             },
-            pipes: self.host.pipes.clone(),
+            pipes: self.node.pipes.clone(),
             predecessors: self.work_dir.predecessors.clone(),
         }
     }
 
     /// Returns when the session is lost or the process stops, and all JobMasters have finished.
     async fn serve_session(&self, session: &ActiveSession) {
-        let agent = tokio::spawn(PackageAgent::new(self.host.clone(), session.clone()).run());
-        let collector = tokio::spawn(gc::run(self.host.clone(), session.clone()));
-        let disk = tokio::spawn(disk::report(self.host.clone(), session.clone()));
-        let faults = tokio::spawn(self_tests::report(self.host.clone(), session.clone()));
-        let orphans = tokio::spawn(orphans::recover(self.host.clone(), session.clone()));
-        let watchdog = tokio::spawn(registrar::end_if_deregistered(self.host.views.clone(), session.clone()));
-        Claims::new(&self.host, session).run().await;
+        let agent = tokio::spawn(PackageAgent::new(self.node.clone(), session.clone()).run());
+        let collector = tokio::spawn(gc::run(self.node.clone(), session.clone()));
+        let disk = tokio::spawn(disk::report(self.node.clone(), session.clone()));
+        let faults = tokio::spawn(self_tests::report(self.node.clone(), session.clone()));
+        let orphans = tokio::spawn(orphans::recover(self.node.clone(), session.clone()));
+        let watchdog = tokio::spawn(registrar::end_if_deregistered(self.node.views.clone(), session.clone()));
+        Claims::new(&self.node, session).run().await;
         for task in [agent, collector, disk, faults, orphans, watchdog] {
             task.abort();
             // The task was aborted, or its panic has already been logged.
@@ -431,19 +444,19 @@ impl Runner {
     /// Deletes what interrupted operations left on disk, except for packages that are being created or are READY. Waits
     /// while the cluster is frozen, because its records are too old to decide that.
     async fn sweep(&self) {
-        let kv = &*self.host.kv;
+        let kv = &*self.node.kv;
         let mut backoff = Policy::UNAVAILABLE.start();
         let live_ops = loop {
             let read = async {
-                refuse_if_frozen(&View::load(kv, Scope::default().and_all::<FrozenKey>()).await?)?;
-                Ok(gc::operations(kv, |unit| unit.state < UnitState::Removing).await?)
+                reject_if_frozen(&View::load(kv, Scope::default().and_all::<FrozenKey>()).await?)?;
+                Ok(gc::operations(kv, |package| package.state < PackageState::Removing).await?)
             };
             match read.await {
                 Ok(ops) => break ops,
-                Err(Failure::Refused(rejection)) if rejection.class == Class::Frozen => {
+                Err(Failure::Rejected(rejection)) if rejection.class == Class::Frozen => {
                     self.readiness.waiting("registration", rejection.text);
                 }
-                Err(Failure::Refused(rejection)) => {
+                Err(Failure::Rejected(rejection)) => {
                     tracing::error!(
                         %rejection,
                         "the package records are unreadable; skipping the cleanup of the package directory"
@@ -455,9 +468,9 @@ impl Runner {
             sleep(backoff.next_delay()).await;
         };
         // A reattached attempt may be running on a package that is being removed.
-        let gates = self.host.gates.clone();
-        let is_live = move |op: &str| gates.count(op) > 0 || live_ops.contains(op);
-        let report = self.host.on_disk(move |store| store.sweep(is_live)).await;
+        let usage_counts = self.node.usage_counts.clone();
+        let is_live = move |op: &str| usage_counts.count(op) > 0 || live_ops.contains(op);
+        let report = self.node.on_disk(move |store| store.sweep(is_live)).await;
         match report {
             Ok(report) => tracing::info!(
                 interrupted_operations = ?report.deleted,

@@ -28,7 +28,7 @@ pub(super) struct NodePort {
 impl NodePort {
     /// Loads the TLS files.
     pub(crate) fn load(options: &NodeOptions) -> Result<Self, NodeError> {
-        let host = &options.host;
+        let host = &options.config;
         let (addr, last_port) = host.node_ports();
         let listen = Listen {
             addr,

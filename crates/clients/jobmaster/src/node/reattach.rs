@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::blocking::blocking;
 use crate::config::limits::LAST_WRITES;
 use crate::node_error::NodeError;
-use crate::state::Host;
+use crate::state::NodeState;
 use crate::state::kept::RunningAttempt;
 use crate::supervisor::attempt::Attempt;
 use crate::supervisor::handover::Survivor;
@@ -68,10 +68,10 @@ pub(super) fn attach(pipes: &GuardPipes, survivors: Vec<Survivor>) -> Vec<(JobId
 }
 
 /// Makes the attempts wait for the JobMasters of the next session.
-pub(super) fn adopt(host: &Host, attempts: Vec<(JobId, RunningAttempt)>) {
+pub(super) fn adopt(node: &NodeState, attempts: Vec<(JobId, RunningAttempt)>) {
     for (id, mut running) in attempts {
-        running.holds = running.job.packages().map(|package| host.gates.hold(&package.op)).collect();
-        host.kept.leave(id, running);
+        running.holds = running.job.packages().map(|package| node.usage_counts.hold(&package.op)).collect();
+        node.kept.leave(id, running);
     }
 }
 

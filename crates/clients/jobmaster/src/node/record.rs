@@ -9,18 +9,18 @@ use records::record::{Capabilities, Capability, Fault, Node as NodeRecord, Offer
 use server_runtime::security::Security;
 
 use crate::engine::flink::installations::{Installations, line_of};
-use crate::state::Host;
+use crate::state::NodeState;
 use crate::supervisor::work_dir::WorkDir;
 
 /// `address` is the one that the node API listens on.
 pub(super) fn describe(
-    host: &Host,
+    node_state: &NodeState,
     work_dir: &WorkDir,
     address: SocketAddr,
     security: &Security,
     offer: &Offer,
 ) -> NodeRecord {
-    let options = &host.options;
+    let options = &node_state.options;
     let address = options.advertised(address);
     let mut node = NodeRecord {
         roles: options.roles.clone(),
@@ -29,8 +29,8 @@ pub(super) fn describe(
         slots: options.slots(),
         version: server_runtime::version::get().into(),
         java: None,
-        flink: host.flink.as_ref().map(|flink| flink.cluster.address()),
-        flink_home: host.flink.as_ref().and_then(|flink| flink.home()),
+        flink: node_state.flink.as_ref().map(|flink| flink.cluster.address()),
+        flink_home: node_state.flink.as_ref().and_then(|flink| flink.home()),
         single_enable: options.single_enable,
         boot: work_dir.boot.clone(),
         started_at_ms: now_ms(),
@@ -41,14 +41,14 @@ pub(super) fn describe(
     if let Some(url) = &options.rest_address {
         node.set_rest_url(url);
     }
-    host.self_tests.findings.borrow().apply_to(&mut node);
+    node_state.self_tests.findings.borrow().apply_to(&mut node);
     node.set_security(&security_status(security));
-    let applications = host.applications.as_ref().map(|it| &it.installations);
+    let applications = node_state.applications.as_ref().map(|it| &it.installations);
     node.advertise(capabilities(&node, applications));
-    if host.applications.as_ref().is_some_and(|applications| applications.ports.is_some()) {
+    if node_state.applications.as_ref().is_some_and(|applications| applications.ports.is_some()) {
         node.advertise(Capability::PORT_RANGE);
     }
-    if !options.host.reattach_timeout.is_zero() {
+    if !options.config.reattach_timeout.is_zero() {
         node.advertise(Capability::REATTACH);
     }
     if node.is_dispatcher() {
@@ -62,8 +62,8 @@ pub(super) fn describe(
     }
     node.set_offer(offer);
     node.set_settings(&options.cluster_wide());
-    node.set_labels(&options.host.resources.labels().unwrap_or_default());
-    node.set_sealing_key(Some(&host.recipient.public_key()));
+    node.set_labels(&options.config.resources.labels().unwrap_or_default());
+    node.set_sealing_key(Some(&node_state.recipient.public_key()));
     node.set_fault(&Fault::SANDBOX, options.sandbox.fault.as_deref());
     node.set_isolation_warning(options.sandbox.warning.as_deref());
     node

@@ -219,7 +219,7 @@ async fn try_release(
     let mut owners = view.all::<JobOwnerKey>()?;
     owners.retain(|(_, owner)| is_own(owner));
     let has_evictions = owners.iter().any(|(_, owner)| !is_kept(owner));
-    if held.as_ref().is_some_and(|held| held.is_server()) || has_evictions {
+    if held.as_ref().is_some_and(|held| held.runs_jobs()) || has_evictions {
         let mut jobs = view.keys::<JobOwnerKey>()?;
         // An unreadable owner may be this node.
         jobs.retain(|key| view.readable(key).ok().flatten().is_none_or(|owner| is_own(&owner)));

@@ -31,23 +31,23 @@ const PROBE: &str = "sandbox-probe";
 
 /// Rejects sandbox settings that no job could start with.
 pub(super) fn check(options: &NodeOptions) -> Result<(), ConfigError> {
-    if !options.host.wants_sandbox()? {
+    if !options.config.wants_sandbox()? {
         return Ok(());
     }
     if geteuid().is_root() {
-        account::configured(&options.host.sandbox.user)?;
+        account::configured(&options.config.sandbox.user)?;
         if options.required_isolation()? == Some(Isolation::UserNamespace) {
             let reason =
                 "user-namespace would run sandboxed jobs as root; use auto, or run the node as another user";
             return Err(ConfigError::invalid("engine.process.isolation", reason));
         }
     }
-    sandbox::check(&options.host, &all_tools(&options.host))
+    sandbox::check(&options.config, &all_tools(&options.config))
 }
 
 /// Selects the sandbox and logs it.
 pub(super) async fn select(options: &NodeOptions, jobs: &Path) -> Result<SandboxState, NodeError> {
-    let state = if options.host.wants_sandbox()? {
+    let state = if options.config.wants_sandbox()? {
         if disk::is_full(jobs) {
             strongest_in_memory(options).await?
         } else {
@@ -56,7 +56,7 @@ pub(super) async fn select(options: &NodeOptions, jobs: &Path) -> Result<Sandbox
     } else {
         let off = "job.sandbox.mode is off, so jobs can read the node's keys and environment";
         SandboxState {
-            warning: options.host.security.enable.then(|| off.to_owned()),
+            warning: options.config.security.enable.then(|| off.to_owned()),
             ..SandboxState::default()
         }
     };
@@ -76,7 +76,7 @@ pub(super) async fn select(options: &NodeOptions, jobs: &Path) -> Result<Sandbox
 pub(super) fn close_to_others(options: &NodeOptions, work_dir: &Path) {
     let is_closed = match &options.sandbox.level {
         Some(level) => level.has_own_root || !level.changes_user,
-        None => options.host.security.enable,
+        None => options.config.security.enable,
     };
     if is_closed && let Err(error) = fs::set_permissions(work_dir, Permissions::from_mode(0o700)) {
         tracing::warn!(%error, "failed to close work-dir to other accounts, which may read the packages");
@@ -120,7 +120,7 @@ async fn strongest(options: &NodeOptions, top: &Path) -> Result<SandboxState, No
             Err(reason) => failures.push(reason),
         }
     }
-    let remedy = match options.host.sandbox.mode()? {
+    let remedy = match options.config.sandbox.mode()? {
         Mode::Confined => "Enable Landlock, allow mount namespaces, run the node as root",
         Mode::Auto | Mode::Required | Mode::Off => "Allow mount namespaces",
     };
@@ -150,13 +150,13 @@ fn levels(options: &NodeOptions) -> Result<Vec<Level>, ConfigError> {
         Level { has_own_root: false, changes_user: false, uses_landlock: false, account: account::own() };
     let mut levels = Vec::new();
     if none.account.uid == 0 {
-        let account = account::configured(&options.host.sandbox.user)?;
+        let account = account::configured(&options.config.sandbox.user)?;
         let other_user = Level { changes_user: true, account, ..none.clone() };
         levels.extend([Level { has_own_root: true, ..other_user.clone() }, other_user]);
     }
     levels.push(Level { has_own_root: true, ..none.clone() });
     levels.extend([Level { uses_landlock: true, ..none.clone() }, none]);
-    match options.host.sandbox.mode()? {
+    match options.config.sandbox.mode()? {
         Mode::Required => levels.truncate(1),
         Mode::Confined => levels.retain(Level::confines),
         Mode::Auto | Mode::Off => {}
@@ -189,7 +189,7 @@ async fn probe(options: &NodeOptions, level: &Level, top: &Path) -> Result<Resul
     let failed = |source| NodeError::Io { path: top.into(), source };
     remove_tree(top).map_err(failed)?;
     let dir = AttemptDir::at(top.join("1"));
-    let sandbox = Sandbox::new(&options.host, level, &dir, &all_tools(&options.host))?;
+    let sandbox = Sandbox::new(&options.config, level, &dir, &all_tools(&options.config))?;
     let mut spec = probe_spec(options, &dir);
     let outcome = match sandbox.prepare(&mut spec, &[], &[]) {
         // Root without CAP_CHOWN, or in a user namespace that does not map the ids.

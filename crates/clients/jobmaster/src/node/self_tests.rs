@@ -20,7 +20,7 @@ use crate::blocking::blocking;
 use crate::engine::flink::installations::{line_of, old_plugin};
 use crate::engine::process::find_program;
 use crate::engine::self_test::{Subject, Verdict, without_numbers};
-use crate::state::Host;
+use crate::state::NodeState;
 use crate::state::self_tests::SelfTest;
 
 /// The delays between the tests of something that is broken.
@@ -28,22 +28,22 @@ const RETEST: Policy = Policy::new(Duration::from_secs(2), Duration::from_secs(2
 const CHECK_PLUGINS_EVERY: Duration = Duration::from_secs(30);
 
 /// Runs the tests for as long as the node runs.
-pub(super) async fn run(host: Arc<Host>) -> ! {
+pub(super) async fn run(node: Arc<NodeState>) -> ! {
     // A node may have six installations, and the test of each starts three JVMs.
     let flink_turn = Mutex::new(());
-    let tests = join_all(host.self_tests.tests.iter().map(|test| keep_tested(&host, test, &flink_turn)));
-    tokio::join!(check_plugins(&host), tests).0
+    let tests = join_all(node.self_tests.tests.iter().map(|test| keep_tested(&node, test, &flink_turn)));
+    tokio::join!(check_plugins(&node), tests).0
 }
 
-async fn keep_tested(host: &Host, test: &SelfTest, flink_turn: &Mutex<()>) -> ! {
-    let (subject, work_dir) = (&test.subject, host.jobs_dir.parent().unwrap_or(&host.jobs_dir));
+async fn keep_tested(node: &NodeState, test: &SelfTest, flink_turn: &Mutex<()>) -> ! {
+    let (subject, work_dir) = (&test.subject, node.jobs_dir.parent().unwrap_or(&node.jobs_dir));
     let (mut wanted, mut backoff) = (test.wanted_since.subscribe(), RETEST.start());
     loop {
         let turn = if matches!(subject, Subject::Java) { None } else { Some(flink_turn.lock().await) };
         let began = Instant::now();
-        let verdict = subject.test(&host.options, work_dir).await;
+        let verdict = subject.test(&node.options, work_dir).await;
         drop(turn);
-        let is_broken = record(host, subject, &verdict).await;
+        let is_broken = record(node, subject, &verdict).await;
         test.latest.send_replace(Some((began, verdict)));
         if !is_broken {
             backoff.reset();
@@ -56,8 +56,8 @@ async fn keep_tested(host: &Host, test: &SelfTest, flink_turn: &Mutex<()>) -> ! 
 }
 
 /// Adds a result to the findings. Returns true if the subject counts as broken.
-async fn record(host: &Host, subject: &Subject, verdict: &Verdict) -> bool {
-    let (fault, findings) = (subject.fault(), &host.self_tests.findings);
+async fn record(node: &NodeState, subject: &Subject, verdict: &Verdict) -> bool {
+    let (fault, findings) = (subject.fault(), &node.self_tests.findings);
     let text = match verdict {
         Verdict::Passed => None,
         Verdict::Failed(failure) => Some(failure.text.clone()),
@@ -66,7 +66,7 @@ async fn record(host: &Host, subject: &Subject, verdict: &Verdict) -> bool {
             return findings.borrow().faults.get(&fault).is_some_and(Option::is_some);
         }
     };
-    let (program, is_broken) = (host.options.host.java.clone(), text.is_some());
+    let (program, is_broken) = (node.options.config.java.clone(), text.is_some());
     let java = blocking(move || find_program(&program).ok().map(|path| path.display().to_string())).await;
     findings.send_if_modified(|findings| {
         let has_moved = fault == Fault::JAVA && std::mem::replace(&mut findings.java, java) != findings.java;
@@ -89,8 +89,8 @@ fn note(known: &mut Option<String>, fault: &Fault, text: Option<String>) -> bool
 }
 
 /// Reports an old plugin, which keeps new processes of applications from the node. Those that run are not affected.
-async fn check_plugins(host: &Host) -> ! {
-    let config = &host.options.host;
+async fn check_plugins(node: &NodeState) -> ! {
+    let config = &node.options.config;
     let homes = config.flink_other_homes.iter().map(PathBuf::from).chain([config.flink_home.clone()]);
     let homes = Vec::from_iter(homes.filter(|home| !home.as_os_str().is_empty()));
     while !homes.is_empty() {
@@ -98,7 +98,7 @@ async fn check_plugins(host: &Host) -> ! {
             let found = blocking(move || Some((line_of(&home).ok()?, old_plugin(&home)))).await;
             let Some((line, text)) = found else { continue };
             let fault = Fault::old_plugin(&line);
-            let findings = &host.self_tests.findings;
+            let findings = &node.self_tests.findings;
             findings.send_if_modified(|findings| {
                 note(findings.faults.entry(fault.clone()).or_default(), &fault, text)
             });
@@ -109,9 +109,9 @@ async fn check_plugins(host: &Host) -> ! {
 }
 
 /// Keeps the findings in the record of a session, until it is dropped. It writes only when they change.
-pub(super) async fn report(host: Arc<Host>, session: ActiveSession) {
+pub(super) async fn report(node_state: Arc<NodeState>, session: ActiveSession) {
     let key = NodeKey::new(&session.me.node);
-    let mut findings = host.self_tests.findings.subscribe();
+    let mut findings = node_state.self_tests.findings.subscribe();
     loop {
         let current = findings.borrow_and_update().clone();
         let record = |view: &View| {
@@ -119,7 +119,7 @@ pub(super) async fn report(host: Arc<Host>, session: ActiveSession) {
             current.apply_to(&mut node);
             nodes::update(view, &session.me, &node)
         };
-        if let Err(rejection) = host.commit(&session, &Scope::default().and_key(&key), record).await {
+        if let Err(rejection) = node_state.commit(&session, &Scope::default().and_key(&key), record).await {
             tracing::debug!(%rejection, "failed to record the results of the self-tests");
         }
         if findings.changed().await.is_err() {

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use client_runtime::session::ActiveSession;
 use package_files::{FetchError, FetchRequest, FileEntry, Manifest as DiskManifest, Modes, StoreError};
 use records::damaged::discard;
-use records::keys::{CopyKey, ManifestKey, UnitKey};
+use records::keys::{CopyKey, ManifestKey, PackageKey};
 use records::packages::{
     CopyReport, corrupt, disk_full, drains, dropped, failed, fetching, present, was_ready,
 };
-use records::record::{Copy, CopyState, Manifest, ManifestFile, PackageRef, Unit, UnitState};
-use records::{Class, JobId, Plan, Rejection, Scope, UnitId, View};
+use records::record::{Copy, CopyState, Manifest, ManifestFile, Package, PackageRef, PackageState};
+use records::{Class, JobId, PackageId, Plan, Rejection, Scope, View};
 use retry_policy::Policy;
 use tokio::time::sleep;
 
@@ -21,7 +21,7 @@ use crate::packages::register::target::adopt_late;
 use crate::packages::repair::{UnverifiedCopy, quick_damage};
 use crate::packages::sources::{find_sources, sources_scope};
 use crate::packages::space::{check_reserve, lacking_bytes};
-use crate::state::Host;
+use crate::state::NodeState;
 use crate::state::locks::OperationLock;
 use crate::state::metrics::End;
 
@@ -30,7 +30,7 @@ use crate::state::metrics::End;
 #[error(transparent)]
 pub(crate) enum EnsureError {
     /// The records do not allow it.
-    Refused(#[from] Rejection),
+    Rejected(#[from] Rejection),
     /// The disk or the sources failed.
     Failed(#[from] CopyError),
 }
@@ -120,7 +120,7 @@ fn from_record(record: &Manifest, digest: &str) -> Result<DiskManifest, String> 
 /// Makes the package PRESENT on this node under `package.op`. Calls for one package are serialized: the first one
 /// fetches it, and the others find it on disk.
 pub(crate) async fn ensure(
-    host: &Host,
+    node: &NodeState,
     session: &ActiveSession,
     package: &PackageRef,
     requester: Requester<'_>,
@@ -128,11 +128,11 @@ pub(crate) async fn ensure(
     let (for_job, waiting) = match requester {
         Requester::Node => (None, None),
         Requester::Pin(job) => (Some(job), None),
-        Requester::Start(job) => (Some(job), Some(host.gates.wait(&package.op))),
+        Requester::Start(job) => (Some(job), Some(node.usage_counts.wait(&package.op))),
     };
-    let _reread = host.rereads.afterwards(&package.unit);
-    let lock: OperationLock = Arc::new(host.turns.of(&package.op).lock_owned().await);
-    let done = ensure_locked(host, session, package, for_job, &lock).await;
+    let _reread = node.rereads.afterwards(&package.id);
+    let lock: OperationLock = Arc::new(node.turns.of(&package.op).lock_owned().await);
+    let done = ensure_locked(node, session, package, for_job, &lock).await;
     // Drop this before the lock: see `UsageCounts::wait`.
     drop(waiting);
     done
@@ -140,34 +140,37 @@ pub(crate) async fn ensure(
 
 /// The body of [`ensure`], which runs with the operation's lock held.
 async fn ensure_locked(
-    host: &Host,
+    node: &NodeState,
     session: &ActiveSession,
     package: &PackageRef,
     for_job: Option<&JobId>,
     lock: &OperationLock,
 ) -> Result<(), EnsureError> {
-    let unit = &package.unit;
+    let package_id = &package.id;
     let report = CopyReport {
-        unit: unit.clone(),
+        package: package_id.clone(),
         op: package.op.clone(),
         me: session.me.clone(),
         for_job: for_job.cloned(),
     };
-    let (scope, key) = (Scope::copy_on(unit, &report.me.node, for_job), CopyKey::new(unit, &report.me.node));
-    let mut view = load(host, session, scope.clone()).await?;
+    let (scope, key) =
+        (Scope::copy_on(package_id, &report.me.node, for_job), CopyKey::new(package_id, &report.me.node));
+    let mut view = load(node, session, scope.clone()).await?;
     if view.is_damaged(&key)? {
         // The record only describes this node's disk, so it is rebuilt from there.
-        host.commit(session, &scope, |view| discard(view, &key)).await?;
-        view = load(host, session, scope.clone()).await?;
+        node.commit(session, &scope, |view| discard(view, &key)).await?;
+        view = load(node, session, scope.clone()).await?;
     }
-    let Some(found) = view.get(&UnitKey::new(unit))?.filter(|found| found.op == package.op) else {
-        return Err(Rejection::new(Class::UnitNotReady, format!("package {unit} was removed")).into());
+    let Some(found) = view.get(&PackageKey::new(package_id))?.filter(|found| found.op == package.op) else {
+        return Err(
+            Rejection::new(Class::PackageNotReady, format!("package {package_id} was removed")).into()
+        );
     };
-    let on_disk = match own_copy(host, package).await {
+    let on_disk = match own_copy(node, package).await {
         Ok(on_disk) => on_disk,
         Err(error) => {
             let error = CopyError::from(error);
-            host.commit(session, &scope, |view| error.plan(view, &report)).await?;
+            node.commit(session, &scope, |view| error.plan(view, &report)).await?;
             return Err(error.into());
         }
     };
@@ -175,38 +178,38 @@ async fn ensure_locked(
     if let Some(bytes) = on_disk {
         // A copy that this or an earlier boot verified needs only the quick check. Any other is hashed again.
         if let Some(row) = row.filter(|row| drains(row.state)) {
-            match quick_damage(host, unit).await {
+            match quick_damage(node, package_id).await {
                 None if is_usable(&row, &report) => return Ok(()),
                 None => {
-                    return Ok(host.commit(session, &scope, |view| present(view, &report, bytes)).await?);
+                    return Ok(node.commit(session, &scope, |view| present(view, &report, bytes)).await?);
                 }
-                Some(damage) => host.commit(session, &scope, |view| corrupt(view, &report, &damage)).await?,
+                Some(damage) => node.commit(session, &scope, |view| corrupt(view, &report, &damage)).await?,
             }
         }
         let (view, found, report, turn) = (&view, &found.value, &report, lock.clone());
-        return UnverifiedCopy { host, session, view, found, report, turn }.settle().await;
+        return UnverifiedCopy { node, session, view, found, report, turn }.settle().await;
     }
     // A job's package and the replacement of a lost copy matter more than old logs. A rejected upload stays rejected.
-    let is_upload = found.state == UnitState::Creating || row.is_some_and(|row| row.disk_full);
+    let is_upload = found.state == PackageState::Creating || row.is_some_and(|row| row.disk_full);
     let space = if is_upload && for_job.is_none() { Space::AboveReserve } else { Space::Any };
-    host.commit(session, &scope, |view| fetching(view, &report, 0)).await?;
-    match fetch(host, session, unit, &found, space).await {
+    node.commit(session, &scope, |view| fetching(view, &report, 0)).await?;
+    match fetch(node, session, package_id, &found, space).await {
         Ok(bytes) => {
-            host.metrics.fetches.get_or_create(&End { end: "ok" }).inc();
-            tracing::info!(package = %unit, bytes, "fetched a package");
-            Ok(host.commit(session, &scope, |view| present(view, &report, bytes)).await?)
+            node.metrics.fetches.get_or_create(&End { end: "ok" }).inc();
+            tracing::info!(package = %package_id, bytes, "fetched a package");
+            Ok(node.commit(session, &scope, |view| present(view, &report, bytes)).await?)
         }
         Err(error) => {
-            host.metrics.fetches.get_or_create(&End { end: "failed" }).inc();
-            tracing::warn!(package = %unit, error = error.why, "failed to fetch a package");
-            let record_failure = |view: &View| match view.get(&UnitKey::new(unit))? {
+            node.metrics.fetches.get_or_create(&End { end: "failed" }).inc();
+            tracing::warn!(package = %package_id, error = error.why, "failed to fetch a package");
+            let record_failure = |view: &View| match view.get(&PackageKey::new(package_id))? {
                 // The failure must not count against the new coordinator, which has the files or is getting them.
                 Some(now) if now.epoch > found.epoch => {
-                    Err(Rejection::fenced(format!("{unit} has a new coordinator")))
+                    Err(Rejection::fenced(format!("{package_id} has a new coordinator")))
                 }
                 _ => error.plan(view, &report),
             };
-            host.commit(session, &scope, record_failure).await?;
+            node.commit(session, &scope, record_failure).await?;
             Err(error.into())
         }
     }
@@ -223,10 +226,10 @@ fn is_usable(row: &Copy, report: &CopyReport) -> bool {
 }
 
 /// Reads a scope from the store, retrying until that succeeds or the session is lost.
-pub(crate) async fn load(host: &Host, session: &ActiveSession, scope: Scope) -> Result<View, Rejection> {
+pub(crate) async fn load(node: &NodeState, session: &ActiveSession, scope: Scope) -> Result<View, Rejection> {
     let mut backoff = Policy::UNAVAILABLE.start();
     loop {
-        match View::load(&*host.kv, scope.clone()).await {
+        match View::load(&*node.kv, scope.clone()).await {
             Ok(view) => return Ok(view),
             Err(error) => tracing::warn!(%error, "failed to read from the store; retrying"),
         }
@@ -238,54 +241,57 @@ pub(crate) async fn load(host: &Host, session: &ActiveSession, scope: Scope) -> 
 }
 
 /// Returns the operation id and size of the copy on disk, if this node published one.
-pub(crate) async fn installed(host: &Host, unit: &UnitId) -> Result<Option<(String, u64)>, StoreError> {
-    let unit = unit.clone();
-    let found = host.on_disk(move |store| store.installed(&unit.name, &unit.version)).await?;
+pub(crate) async fn installed(
+    node: &NodeState,
+    package: &PackageId,
+) -> Result<Option<(String, u64)>, StoreError> {
+    let package = package.clone();
+    let found = node.on_disk(move |store| store.installed(&package.name, &package.version)).await?;
     Ok(found.map(|found| (found.op, found.manifest.total_bytes())))
 }
 
 /// Returns the size of the package's copy on disk, which may have been an orphan until now. It disposes of any other
 /// operation's copy.
-async fn own_copy(host: &Host, package: &PackageRef) -> Result<Option<u64>, StoreError> {
-    let PackageRef { unit, op } = package;
-    if let Some((_, bytes)) = installed(host, unit).await?.filter(|(found, _)| found == op) {
+async fn own_copy(node: &NodeState, package: &PackageRef) -> Result<Option<u64>, StoreError> {
+    let PackageRef { id: package_id, op } = package;
+    if let Some((_, bytes)) = installed(node, package_id).await?.filter(|(found, _)| found == op) {
         return Ok(Some(bytes));
     }
-    dispose_other(host, unit, op).await?;
-    reinstate_orphan(host, package).await?;
-    Ok(installed(host, unit).await?.filter(|(found, _)| found == op).map(|(_, bytes)| bytes))
+    dispose_other(node, package_id, op).await?;
+    reinstate_orphan(node, package).await?;
+    Ok(installed(node, package_id).await?.filter(|(found, _)| found == op).map(|(_, bytes)| bytes))
 }
 
 async fn fetch(
-    host: &Host,
+    node: &NodeState,
     session: &ActiveSession,
-    unit: &UnitId,
-    found: &Unit,
+    package: &PackageId,
+    found: &Package,
     space: Space,
 ) -> Result<u64, CopyError> {
-    if let Some(bytes) = adopt_late(host, unit, found).await? {
+    if let Some(bytes) = adopt_late(node, package, found).await? {
         return Ok(bytes);
     }
-    let manifest = manifest_of(host, session, found).await?;
+    let manifest = manifest_of(node, session, found).await?;
     let bytes = manifest.total_bytes();
     if space == Space::AboveReserve {
-        check_reserve(host, found.origin, lacking_bytes(host, &found.op, &manifest).await).await?;
+        check_reserve(node, found.origin, lacking_bytes(node, &found.op, &manifest).await).await?;
     }
     // Not the watch cache: it may still list a holder that has stopped, and miss its replacement.
-    let view = load(host, session, sources_scope(unit)).await?;
-    let sources = find_sources(host, &view, unit, found, &manifest, false).await?;
+    let view = load(node, session, sources_scope(package)).await?;
+    let sources = find_sources(node, &view, package, found, &manifest, false).await?;
     let wanted = FetchRequest {
         op: found.op.clone(),
-        name: unit.name.clone(),
-        version: unit.version.clone(),
+        name: package.name.clone(),
+        version: package.version.clone(),
         manifest,
     };
-    let fetched = if found.state == UnitState::Creating {
+    let fetched = if found.state == PackageState::Creating {
         // A rollback waits for this fetch, and a new coordinator replaces its source.
-        let (stop, _watching) = when_superseded(host, unit, found);
-        host.fetcher.until(stop).fetch(&wanted, &sources).await
+        let (stop, _watching) = when_superseded(node, package, found);
+        node.fetcher.until(stop).fetch(&wanted, &sources).await
     } else {
-        host.fetcher.fetch(&wanted, &sources).await
+        node.fetcher.fetch(&wanted, &sources).await
     };
     fetched.map_err(|error| CopyError { code: error.code(), why: error.to_string() })?;
     Ok(bytes)
@@ -293,78 +299,80 @@ async fn fetch(
 
 /// Loads a package's manifest from the store.
 pub(crate) async fn manifest_of(
-    host: &Host,
+    node: &NodeState,
     session: &ActiveSession,
-    found: &Unit,
+    found: &Package,
 ) -> Result<DiskManifest, CopyError> {
     let unknown = |reason: &str| CopyError { code: "NO_MANIFEST", why: reason.to_owned() };
     let digest =
         found.manifest.clone().ok_or_else(|| unknown("the package's manifest has not been announced yet"))?;
     let key = ManifestKey { digest: digest.clone() };
-    let manifests = load(host, session, Scope::default().and_key(&key)).await?;
+    let manifests = load(node, session, Scope::default().and_key(&key)).await?;
     let record = manifests.get(&key)?.ok_or_else(|| unknown("the package's manifest record is missing"))?;
     from_record(&record, &digest).map_err(|reason| unknown(&reason))
 }
 
 /// Builds this incarnation's report on its copy, on behalf of no job.
 pub(crate) fn report(session: &ActiveSession, package: &PackageRef) -> CopyReport {
-    CopyReport { unit: package.unit.clone(), op: package.op.clone(), me: session.me.clone(), for_job: None }
+    CopyReport { package: package.id.clone(), op: package.op.clone(), me: session.me.clone(), for_job: None }
 }
 
 /// Deletes this node's copy: checks that the records allow it, moves the files to the trash, deletes the copy's record,
 /// then empties the trash. Registered files are deleted only if the package was READY, and otherwise returned to their
 /// owner. A crash can leave a record without files, which the node deletes after it restarts.
 pub(crate) async fn drop_copy(
-    host: &Host,
+    node: &NodeState,
     session: &ActiveSession,
     package: &PackageRef,
 ) -> Result<(), EnsureError> {
     let report = report(session, package);
-    let scope = Scope::drop_on(&package.unit, &report.me.node);
-    let lock = host.turns.of(&package.op);
+    let scope = Scope::drop_on(&package.id, &report.me.node);
+    let lock = node.turns.of(&package.op);
     let _guard = lock.lock().await;
-    let view = load(host, session, scope.clone()).await?;
+    let view = load(node, session, scope.clone()).await?;
     dropped(&view, &report)?;
-    if host.gates.count(&package.op) > 0 {
+    if node.usage_counts.count(&package.op) > 0 {
         return Err(Rejection::not_yet("the package is still in use on this node").into());
     }
     let failed = |e: StoreError| EnsureError::from(CopyError::from(e));
-    let found = view.get(&UnitKey::new(&package.unit))?.filter(|found| found.op == package.op);
+    let found = view.get(&PackageKey::new(&package.id))?.filter(|found| found.op == package.op);
     let keeps_files = found.as_ref().is_some_and(|found| found.keeps_files());
     let proven = found.is_some_and(|found| was_ready(&found));
-    let (unit, op) = (package.unit.clone(), package.op.clone());
-    let given_up = host.on_disk(move |store| {
+    let (package_id, op) = (package.id.clone(), package.op.clone());
+    let given_up = node.on_disk(move |store| {
         if proven {
-            store.confirm(&unit.name, &unit.version, &op)?;
+            store.confirm(&package_id.name, &package_id.version, &op)?;
         }
         if keeps_files {
-            return store.set_aside(&unit.name, &unit.version, &op);
+            return store.set_aside(&package_id.name, &package_id.version, &op);
         }
         store.delete_orphan(&op)?;
-        store.give_up(&unit.name, &unit.version, &op)
+        store.give_up(&package_id.name, &package_id.version, &op)
     });
     let given_up = given_up.await.map_err(failed)?;
-    host.commit(session, &scope, |view| dropped(view, &report)).await?;
+    node.commit(session, &scope, |view| dropped(view, &report)).await?;
     let op = package.op.clone();
-    host.on_disk(move |store| store.empty_trash(&op).and_then(|()| store.discard(&op)))
+    node.on_disk(move |store| store.empty_trash(&op).and_then(|()| store.discard(&op)))
         .await
         .map_err(failed)?;
-    tracing::info!(package = %package.unit, op = package.op, files = ?given_up, "removed the local copy of a package");
+    tracing::info!(package = %package.id, op = package.op, files = ?given_up, "removed the local copy of a package");
     Ok(())
 }
 
 /// Disposes of a copy whose operation is not in the watch cache, after a linearizable read confirms that. The read is
 /// conclusive because an operation is recorded before its package reaches the disk.
 pub(crate) async fn forget(
-    host: &Host,
+    node: &NodeState,
     session: &ActiveSession,
     package: &PackageRef,
 ) -> Result<(), EnsureError> {
-    let key = UnitKey::new(&package.unit);
-    let view = load(host, session, Scope::default().and_key(&key)).await?;
+    let key = PackageKey::new(&package.id);
+    let view = load(node, session, Scope::default().and_key(&key)).await?;
     let known = view.get(&key)?;
-    if known.is_some_and(|unit| unit.op == package.op) || host.gates.count(&package.op) > 0 {
-        return Err(Rejection::wrong_state(format!("{} still exists or is in use", package.unit)).into());
+    if known.is_some_and(|package_record| package_record.op == package.op)
+        || node.usage_counts.count(&package.op) > 0
+    {
+        return Err(Rejection::wrong_state(format!("{} still exists or is in use", package.id)).into());
     }
-    Ok(dispose(host, &package.unit, &package.op).await.map_err(CopyError::from)?)
+    Ok(dispose(node, &package.id, &package.op).await.map_err(CopyError::from)?)
 }

@@ -2,7 +2,7 @@
 //!
 //! A repeated request continues the operation on this node. A new request of its owner rolls it back first.
 
-use records::keys::UnitKey;
+use records::keys::PackageKey;
 use records::packages::{Reserve, coordinator_lost, is_repeated, resume, stalled};
 use records::record::PackageRef;
 use records::{Class, Scope, View};
@@ -26,7 +26,7 @@ pub(crate) async fn resume_stalled(
 ) -> Result<Option<Resumed>, CreateError> {
     match try_resume(new, request).await {
         // Another process got there first.
-        Err(CreateError::Refused(rejection))
+        Err(CreateError::Rejected(rejection))
             if matches!(rejection.class, Class::WrongState | Class::Fenced) =>
         {
             Ok(None)
@@ -36,21 +36,21 @@ pub(crate) async fn resume_stalled(
 }
 
 async fn try_resume(new: &Operation, request: &Reserve) -> Result<Option<Resumed>, CreateError> {
-    let Operation { host, unit, .. } = new;
-    let load = async || View::load(&*host.kv, Scope::operation(unit)).await.ok();
+    let Operation { node, package: package_id, .. } = new;
+    let load = async || View::load(&*node.kv, Scope::operation(package_id)).await.ok();
     let Some(view) = load().await else { return Ok(None) };
-    if stalled(&view, unit)?.is_none() {
+    if stalled(&view, package_id)?.is_none() {
         return Ok(None);
     }
     // The planner cannot tell two requests on one node apart, so the second must read the result of the first.
-    let _lock = host.turns.of(&unit.to_string()).lock_owned().await;
+    let _lock = node.turns.of(&package_id.to_string()).lock_owned().await;
     let Some(view) = load().await else { return Ok(None) };
-    let Some(found) = stalled(&view, unit)? else { return Ok(None) };
-    request.actor.check(&view, &UnitKey::new(unit))?;
+    let Some(found) = stalled(&view, package_id)? else { return Ok(None) };
+    request.actor.check(&view, &PackageKey::new(package_id))?;
     let (op, lost) = (&found.op, &found.coordinator.node);
-    let package = PackageRef { unit: unit.clone(), op: op.clone() };
+    let package = PackageRef { id: package_id.clone(), op: op.clone() };
     // Created before the write: the package agent rolls back this node's operations that are not running.
-    let mut operation = Operation::taken_over(host.clone(), &package, found.epoch, new.timeout)
+    let mut operation = Operation::taken_over(node.clone(), &package, found.epoch, new.timeout)
         .with_request(found.request.clone());
     let scope = operation.scope();
     if !is_repeated(&view, &found, request, new.request.as_deref())? {
@@ -62,11 +62,12 @@ async fn try_resume(new: &Operation, request: &Reserve) -> Result<Option<Resumed
         {
             return Ok(None);
         }
-        operation.commit(&scope, |view| coordinator_lost(view, unit, op)).await?;
-        tracing::info!(package = %unit, op, lost, "rolled back an operation whose coordinator is lost");
+        operation.commit(&scope, |view| coordinator_lost(view, package_id, op)).await?;
+        tracing::info!(package = %package_id, op, lost, "rolled back an operation whose coordinator is lost");
         return Ok(None);
     }
-    operation.epoch = operation.commit(&scope, |view| resume(view, unit, op, &request.coordinator)).await?;
-    tracing::info!(package = %unit, op, lost, epoch = operation.epoch, "resumed an operation whose coordinator is lost");
+    operation.epoch =
+        operation.commit(&scope, |view| resume(view, package_id, op, &request.coordinator)).await?;
+    tracing::info!(package = %package_id, op, lost, epoch = operation.epoch, "resumed an operation whose coordinator is lost");
     Ok(Some(Resumed { operation, targets: found.targets.clone() }))
 }

@@ -11,15 +11,15 @@ use client_runtime::reconciler::Round;
 use client_runtime::session::ActiveSession;
 use kv_client::{Kv, KvError, Stored, TypedKey as _};
 use records::Failure;
-use records::keys::UnitKey;
-use records::record::{Unit, UnitState};
+use records::keys::PackageKey;
+use records::record::{Package, PackageState};
 use server_runtime::RoundReport;
 use tokio::time::sleep;
 
 use crate::config::limits::{LEFTOVERS_EVERY, LEFTOVERS_PAUSE};
 use crate::packages::operation::FIRST_EPOCH;
 use crate::reread::Pages;
-use crate::state::Host;
+use crate::state::NodeState;
 
 /// The garbage collector's name among the reconcilers.
 const NAME: &str = "leftovers";
@@ -27,11 +27,11 @@ const NAME: &str = "leftovers";
 const PAGE: usize = 64;
 
 /// Collects garbage until the session is lost.
-pub(crate) async fn run(host: Arc<Host>, session: ActiveSession) {
-    let rounds = host.rounds.of(NAME);
+pub(crate) async fn run(node: Arc<NodeState>, session: ActiveSession) {
+    let rounds = node.rounds.of(NAME);
     loop {
         let mut round = Round::begin();
-        let outcome = collect(&host, &mut round.did).await;
+        let outcome = collect(&node, &mut round.did).await;
         if let Err(error) = &outcome {
             tracing::warn!(error, "package garbage collection failed; retrying in the next round");
         }
@@ -42,70 +42,71 @@ pub(crate) async fn run(host: Arc<Host>, session: ActiveSession) {
         }
         tokio::select! {
             () = session.lost.cancelled() => return,
-            () = host.leftovers.notified() => {}
+            () = node.leftovers.notified() => {}
             () = sleep(LEFTOVERS_EVERY) => {}
         }
     }
 }
 
 /// Runs one round. The error is a message for the operator.
-async fn collect(host: &Arc<Host>, did: &mut RoundReport) -> Result<(), String> {
+async fn collect(node: &Arc<NodeState>, did: &mut RoundReport) -> Result<(), String> {
     let unfinished =
-        host.on_disk(package_files::PackageStore::unfinished).await.map_err(|e| e.to_string())?;
+        node.on_disk(package_files::PackageStore::unfinished).await.map_err(|e| e.to_string())?;
     if !unfinished.is_empty() {
-        let known = known_ops(host, &unfinished).await.map_err(|error| error.to_string())?;
+        let known = known_ops(node, &unfinished).await.map_err(|error| error.to_string())?;
         for op in unfinished.into_iter().filter(|op| !known.contains(op)) {
-            match drop_if_over(host, &op).await {
+            match drop_if_over(node, &op).await {
                 Ok(dropped) => did.add("operations-cleared", u64::from(dropped)),
                 Err(error) => did.leave_aside(format!("operation {op}"), error),
             }
         }
     }
     let collected =
-        host.on_disk(package_files::PackageStore::collect_blobs).await.map_err(|e| e.to_string())?;
+        node.on_disk(package_files::PackageStore::collect_blobs).await.map_err(|e| e.to_string())?;
     did.add("blobs-collected", collected);
     Ok(())
 }
 
 /// Returns operations that the store has. It reads all packages only if the watch cache lacks one of `unfinished`.
-async fn known_ops(host: &Host, unfinished: &BTreeSet<String>) -> Result<HashSet<String>, Failure> {
+async fn known_ops(node: &NodeState, unfinished: &BTreeSet<String>) -> Result<HashSet<String>, Failure> {
     // A former coordinator that is no target has no use for what it staged.
-    let is_kept = |unit: &Unit| {
-        unit.state != UnitState::Ready
-            || unit.epoch == FIRST_EPOCH
-            || unit.targets.contains(&host.options.name)
+    let is_kept = |package: &Package| {
+        package.state != PackageState::Ready
+            || package.epoch == FIRST_EPOCH
+            || package.targets.contains(&node.options.name)
     };
-    let view = host.views.borrow().clone();
-    let cached = view.all::<UnitKey>().unwrap_or_default().into_iter().map(|(_, unit)| unit.value);
-    let cached: HashSet<String> = cached.filter(is_kept).map(|unit| unit.op).collect();
+    let view = node.views.borrow().clone();
+    let cached = view.all::<PackageKey>().unwrap_or_default().into_iter().map(|(_, package)| package.value);
+    let cached: HashSet<String> = cached.filter(is_kept).map(|package| package.op).collect();
     if unfinished.iter().all(|op| cached.contains(op)) {
         return Ok(cached);
     }
-    Ok(operations(&*host.kv, is_kept).await?)
+    Ok(operations(&*node.kv, is_kept).await?)
 }
 
 /// Reads the operation ids of the readable packages that `is_wanted` accepts.
 pub(crate) async fn operations(
     kv: &dyn Kv,
-    is_wanted: impl Fn(&Unit) -> bool,
+    is_wanted: impl Fn(&Package) -> bool,
 ) -> Result<HashSet<String>, KvError> {
-    let (mut pages, mut ops) = (Pages::records(UnitKey::PREFIX, PAGE), HashSet::new());
+    let (mut pages, mut ops) = (Pages::records(PackageKey::PREFIX, PAGE), HashSet::new());
     while let Some(page) = pages.next(kv).await? {
-        let units = page.iter().filter_map(|kv| Stored::<Unit>::read(kv).ok()).map(|unit| unit.value);
-        ops.extend(units.filter(&is_wanted).map(|unit| unit.op));
+        let packages =
+            page.iter().filter_map(|kv| Stored::<Package>::read(kv).ok()).map(|package| package.value);
+        ops.extend(packages.filter(&is_wanted).map(|package| package.op));
     }
     Ok(ops)
 }
 
 /// Deletes the files of an operation that the store does not have. Skips it for this round if it is locked or in use.
-async fn drop_if_over(host: &Arc<Host>, op: &str) -> Result<bool, package_files::StoreError> {
-    let lock = host.turns.of(op);
+async fn drop_if_over(node: &Arc<NodeState>, op: &str) -> Result<bool, package_files::StoreError> {
+    let lock = node.turns.of(op);
     let Ok(_guard) = lock.try_lock() else { return Ok(false) };
-    if host.creates.count(op) > 0 || host.gates.count(op) > 0 {
+    if node.creates.count(op) > 0 || node.usage_counts.count(op) > 0 {
         return Ok(false);
     }
     let gone = op.to_owned();
-    let dropped = host.on_disk(move |store| store.drop_unfinished(&gone)).await?;
+    let dropped = node.on_disk(move |store| store.drop_unfinished(&gone)).await?;
     if dropped {
         tracing::info!(op, "deleted the leftover files of an operation");
     }

@@ -1,16 +1,20 @@
 //! Stops a transfer when a change of its package's record makes it pointless.
 
-use records::keys::UnitKey;
-use records::record::Unit;
-use records::{UnitId, View};
+use records::keys::PackageKey;
+use records::record::Package;
+use records::{PackageId, View};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::state::Host;
+use crate::state::NodeState;
 
 /// Returns a token that is cancelled once the create `found` is aborted, has a new coordinator or is gone. The watch
 /// cache must have shown that create already. Dropping the guard ends the watch.
-pub(crate) fn when_superseded(host: &Host, unit: &UnitId, found: &Unit) -> (CancellationToken, DropGuard) {
-    let (mut views, key) = (host.views.clone(), UnitKey::new(unit));
+pub(crate) fn when_superseded(
+    node: &NodeState,
+    package: &PackageId,
+    found: &Package,
+) -> (CancellationToken, DropGuard) {
+    let (mut views, key) = (node.views.clone(), PackageKey::new(package));
     let (op, epoch) = (found.op.clone(), found.epoch);
     let is_superseded = move |view: &View| {
         // The watch cache drops a package that is gone.

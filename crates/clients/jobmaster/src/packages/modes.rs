@@ -1,6 +1,6 @@
 //! Says whether a file list includes file modes: executable bits and empty directories.
 
-use records::record::Unit;
+use records::record::Package;
 
 /// Whether a file list includes modes. Clients and nodes of early releases omit them, so two lists of the same files can
 /// have different digests.
@@ -14,7 +14,7 @@ pub(crate) enum FileModes {
 
 impl FileModes {
     /// Returns whether the manifest of a stored package includes modes.
-    pub(crate) fn of(package: &Unit) -> Self {
+    pub(crate) fn of(package: &Package) -> Self {
         if package.records_modes() { Self::Recorded } else { Self::Omitted }
     }
 }

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use kv_client::TypedKey;
 use package_files::Manifest;
-use records::keys::{CopyKey, UnitKey, below};
+use records::keys::{CopyKey, PackageKey, below};
 use records::packages::{
     PackageStatus, Progress, abort, announce, finish, package_status, progress, ready, stand_in,
 };
 use records::record::PackageRef;
-use records::{Class, Failure, Plan, Rejection, Scope, UnitId, View};
+use records::{Class, Failure, PackageId, Plan, Rejection, Scope, View};
 use retry_policy::Policy;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -20,7 +20,7 @@ use crate::config::limits::UNDO_WAIT;
 use crate::packages::copy::to_record;
 use crate::packages::package_watch::PackageWatch;
 use crate::packages::retry::{RetryOn, retry};
-use crate::state::Host;
+use crate::state::NodeState;
 use crate::state::usage::UsageGuard;
 use crate::transfer::error::CreateError;
 
@@ -30,9 +30,9 @@ pub(crate) const FIRST_EPOCH: u64 = 1;
 /// A create or registration, which this node coordinates for as long as this value lives.
 pub(crate) struct Operation {
     /// The node's shared state.
-    pub host: Arc<Host>,
+    pub node: Arc<NodeState>,
     /// The package's name and version.
-    pub unit: UnitId,
+    pub package: PackageId,
     /// The operation id.
     pub op: String,
     /// A fencing token that each takeover increments. Writes with an older epoch are rejected.
@@ -49,14 +49,14 @@ pub(crate) struct Operation {
 /// Marks the operation as coordinated, from before its reservation until after its last write. The package agent rolls
 /// back this node's operations that lack the mark.
 struct CoordinatorGuard {
-    host: Arc<Host>,
-    unit: UnitId,
+    node: Arc<NodeState>,
+    package: PackageId,
     hold: Option<UsageGuard>,
 }
 
 impl CoordinatorGuard {
-    fn begin(host: &Arc<Host>, unit: &UnitId, op: &str) -> Self {
-        Self { hold: Some(host.creates.hold(op)), host: host.clone(), unit: unit.clone() }
+    fn begin(node: &Arc<NodeState>, package: &PackageId, op: &str) -> Self {
+        Self { hold: Some(node.creates.hold(op)), node: node.clone(), package: package.clone() }
     }
 }
 
@@ -64,26 +64,31 @@ impl Drop for CoordinatorGuard {
     fn drop(&mut self) {
         self.hold = None;
         // If the operation is unfinished, the package agent now rolls it back.
-        self.host.wake_package_agent(&self.unit);
+        self.node.wake_package_agent(&self.package);
     }
 }
 
 impl Operation {
     /// Starts an operation with a random id. The timeout runs from now.
-    pub(crate) fn new(host: Arc<Host>, unit: UnitId, timeout: Duration) -> Self {
+    pub(crate) fn new(node: Arc<NodeState>, package: PackageId, timeout: Duration) -> Self {
         let op = format!("{:032x}", rand::random::<u128>());
-        Self::start(host, PackageRef { unit, op }, FIRST_EPOCH, timeout)
+        Self::start(node, PackageRef { id: package, op }, FIRST_EPOCH, timeout)
     }
 
     /// Continues another node's operation under a new epoch.
-    pub(crate) fn taken_over(host: Arc<Host>, package: &PackageRef, epoch: u64, timeout: Duration) -> Self {
-        Self::start(host, package.clone(), epoch, timeout)
+    pub(crate) fn taken_over(
+        node: Arc<NodeState>,
+        package: &PackageRef,
+        epoch: u64,
+        timeout: Duration,
+    ) -> Self {
+        Self::start(node, package.clone(), epoch, timeout)
     }
 
-    fn start(host: Arc<Host>, package: PackageRef, epoch: u64, timeout: Duration) -> Self {
-        let PackageRef { unit, op } = package;
-        let (deadline, _guard) = (Instant::now() + timeout, CoordinatorGuard::begin(&host, &unit, &op));
-        Self { host, unit, op, epoch, request: None, timeout, deadline, _guard }
+    fn start(node: Arc<NodeState>, package: PackageRef, epoch: u64, timeout: Duration) -> Self {
+        let PackageRef { id: package_id, op } = package;
+        let (deadline, _guard) = (Instant::now() + timeout, CoordinatorGuard::begin(&node, &package_id, &op));
+        Self { node, package: package_id, op, epoch, request: None, timeout, deadline, _guard }
     }
 
     /// Sets the request id whose record gets the outcome.
@@ -93,7 +98,7 @@ impl Operation {
 
     /// Returns the keys of the package and of the request.
     pub(crate) fn scope(&self) -> Scope {
-        let scope = Scope::operation(&self.unit);
+        let scope = Scope::operation(&self.package);
         match &self.request {
             Some(request_id) => scope.and_request(request_id),
             None => scope,
@@ -103,7 +108,7 @@ impl Operation {
     /// Waits until no other operation of this node writes the manifest. All packages with equal content share that record,
     /// so of concurrent writes only one succeeds, and the others' retries would flood the store.
     pub(crate) async fn lock_manifest(&self, digest: &str) -> Result<OwnedMutexGuard<()>, CreateError> {
-        let locked = timeout_at(self.deadline, self.host.manifest_writes.of(digest).lock_owned()).await;
+        let locked = timeout_at(self.deadline, self.node.manifest_writes.of(digest).lock_owned()).await;
         locked.map_err(|_| {
             CreateError::TimedOut("too many packages with the same content are being created".into())
         })
@@ -115,7 +120,7 @@ impl Operation {
         scope: &Scope,
         planner: impl Fn(&View) -> Result<Plan<T>, Rejection> + Send + Sync,
     ) -> Result<T, CreateError> {
-        let call = || async { Ok(records::commit(&*self.host.kv, scope, &planner).await?.result) };
+        let call = || async { Ok(records::commit(&*self.node.kv, scope, &planner).await?.result) };
         retry(RetryOn::StoreErrors, self.deadline, call).await
     }
 
@@ -125,7 +130,8 @@ impl Operation {
         let (digest, record) = (manifest.digest().to_string(), to_record(manifest));
         let scope = self.scope().and_manifest(&digest);
         let _manifest_lock = self.lock_manifest(&digest).await?;
-        self.commit(&scope, |view| announce(view, &self.unit, &self.op, self.epoch, &digest, &record)).await
+        self.commit(&scope, |view| announce(view, &self.package, &self.op, self.epoch, &digest, &record))
+            .await
     }
 
     /// Waits for the first view in which `check` returns a value, ignoring views from before the call. Returns `None`
@@ -134,7 +140,7 @@ impl Operation {
         &self,
         mut check: impl FnMut(&View) -> Result<Option<T>, Rejection>,
     ) -> Result<Option<T>, CreateError> {
-        let mut watch = PackageWatch::new(&self.host, &self.unit);
+        let mut watch = PackageWatch::new(&self.node, &self.package);
         // The first view is examined even after the deadline, because a slow store may have used up the time.
         let mut deadline = self.deadline.max(Instant::now() + UNDO_WAIT);
         while let Ok(view) = timeout_at(deadline, watch.next()).await {
@@ -150,12 +156,12 @@ impl Operation {
     /// Waits until enough targets hold the package, then marks it READY. Replaces a target that fails, if the
     /// request allows another node.
     pub(crate) async fn wait_and_mark_ready(&self) -> Result<(), CreateError> {
-        let (unit, op) = (&self.unit, &self.op);
+        let (package_id, op) = (&self.package, &self.op);
         let mut backoff = Policy::UNAVAILABLE.start();
         loop {
             let mut waiting = Vec::new();
             let progress = self
-                .wait_for(|view| match progress(view, unit, op)? {
+                .wait_for(|view| match progress(view, package_id, op)? {
                     Progress::Waiting { on } => {
                         waiting = on;
                         Ok(None)
@@ -166,9 +172,9 @@ impl Operation {
             match progress {
                 Some(Progress::Enough) => {
                     let scope = self.scope();
-                    match self.commit(&scope, |view| ready(view, unit, op, self.epoch)).await {
+                    match self.commit(&scope, |view| ready(view, package_id, op, self.epoch)).await {
                         // A target died or failed in the meantime, so check again.
-                        Err(CreateError::Refused(rejection)) if rejection.class == Class::NotYet => {
+                        Err(CreateError::Rejected(rejection)) if rejection.class == Class::NotYet => {
                             sleep(backoff.next_delay()).await;
                         }
                         other => return other,
@@ -177,13 +183,13 @@ impl Operation {
                 Some(Progress::Failed { reason, disk_full }) => {
                     let scope = self.scope();
                     let added_replacement =
-                        self.commit(&scope, |view| stand_in(view, unit, op, self.epoch)).await?;
+                        self.commit(&scope, |view| stand_in(view, package_id, op, self.epoch)).await?;
                     if !added_replacement {
                         let error = if disk_full { CreateError::Full } else { CreateError::Undone };
                         return Err(error(reason));
                     }
                     tracing::warn!(
-                        package = %unit,
+                        package = %package_id,
                         reason,
                         "a target node failed to store the package, or was lost; using another node"
                     );
@@ -208,42 +214,43 @@ impl Operation {
     /// Rolls the operation back. Waits briefly for the nodes to delete or return their files, so that the name is free
     /// when the client gets the response. If that takes longer, a dispatcher finishes the rollback.
     pub(crate) async fn roll_back(&self, reason: &str) {
-        let (unit, op, epoch) = (&self.unit, &self.op, self.epoch);
-        tracing::warn!(package = %unit, op, reason, "package operation failed; rolling it back on every node");
+        let (package_id, op, epoch) = (&self.package, &self.op, self.epoch);
+        tracing::warn!(package = %package_id, op, reason, "package operation failed; rolling it back on every node");
         // The operation's own deadline may have passed.
         let (scope, deadline) = (self.scope(), Instant::now() + UNDO_WAIT);
-        let planner = |view: &View| abort(view, unit, op, epoch, reason);
-        let commit_abort = || async { Ok(records::commit(&*self.host.kv, &scope, planner).await?) };
+        let planner = |view: &View| abort(view, package_id, op, epoch, reason);
+        let commit_abort = || async { Ok(records::commit(&*self.node.kv, &scope, planner).await?) };
         match timeout_at(deadline, retry(RetryOn::StoreErrors, deadline, commit_abort)).await {
             Ok(Ok(_)) => {}
-            Ok(Err(CreateError::Refused(rejection))) => {
-                tracing::warn!(package = %unit, %rejection, "rollback rejected; another node will complete it");
+            Ok(Err(CreateError::Rejected(rejection))) => {
+                tracing::warn!(package = %package_id, %rejection, "rollback rejected; another node will complete it");
                 return;
             }
             Ok(Err(_)) | Err(_) => {
-                tracing::warn!(package = %unit, "timed out starting the rollback; the package agent will retry it")
+                tracing::warn!(package = %package_id, "timed out starting the rollback; the package agent will retry it")
             }
         }
         if timeout_at(deadline, self.delete_record_after_copies()).await.is_err() {
-            tracing::info!(package = %unit, "the rollback continues in the background");
+            tracing::info!(package = %package_id, "the rollback continues in the background");
         }
     }
 
     /// Waits until every node has deleted its copy, then deletes the package's record.
     async fn delete_record_after_copies(&self) {
-        let (unit, op) = (&self.unit, &self.op);
-        let mut watch = PackageWatch::new(&self.host, unit);
+        let (package, op) = (&self.package, &self.op);
+        let mut watch = PackageWatch::new(&self.node, package);
         while let Some(view) = watch.next().await {
-            let found = view.get(&UnitKey::new(unit)).ok().flatten().filter(|unit| unit.op == *op);
+            let found =
+                view.get(&PackageKey::new(package)).ok().flatten().filter(|package| package.op == *op);
             let Some(found) = found else { return };
-            if view.count(&below(CopyKey::PREFIX, unit)).is_ok_and(|rows| rows == 0) {
+            if view.count(&below(CopyKey::PREFIX, package)).is_ok_and(|rows| rows == 0) {
                 let scope = match &found.manifest {
-                    Some(digest) => Scope::package(unit).and_manifest(digest),
-                    None => Scope::package(unit),
+                    Some(digest) => Scope::package(package).and_manifest(digest),
+                    None => Scope::package(package),
                 };
-                match records::commit(&*self.host.kv, &scope, |view| finish(view, unit, op)).await {
+                match records::commit(&*self.node.kv, &scope, |view| finish(view, package, op)).await {
                     Ok(_) => return,
-                    Err(Failure::Refused(rejection)) if rejection.class != Class::NotYet => return,
+                    Err(Failure::Rejected(rejection)) if rejection.class != Class::NotYet => return,
                     Err(_) => {}
                 }
             }
@@ -252,8 +259,8 @@ impl Operation {
 
     /// Reads the package's status from the store.
     pub(crate) async fn status(&self) -> Result<PackageStatus, CreateError> {
-        let view = View::load(&*self.host.kv, Scope::version(&self.unit)).await;
+        let view = View::load(&*self.node.kv, Scope::version(&self.package)).await;
         let view = view.map_err(|e| CreateError::Unknown(e.to_string()))?;
-        Ok(package_status(&view, &self.unit)?)
+        Ok(package_status(&view, &self.package)?)
     }
 }

@@ -9,21 +9,21 @@ use std::sync::Arc;
 use client_runtime::session::ActiveSession;
 use package_files::StoreError;
 use records::packages::{has_tombstone, tombstone_key};
-use records::record::{PackageRef, UnitState};
-use records::{Scope, UnitId, View};
+use records::record::{PackageRef, PackageState};
+use records::{PackageId, Scope, View};
 use retry_policy::Policy;
 
 use crate::packages::copy::{Requester, ensure, installed};
 use crate::packages::gc::operations;
-use crate::state::Host;
+use crate::state::NodeState;
 
 /// Takes the copy of `op`, which has no record, out of the package directory. The package may never have been READY, so
 /// registered files that were not confirmed are returned to their owner.
-pub(super) async fn dispose(host: &Host, unit: &UnitId, op: &str) -> Result<(), StoreError> {
-    let tombstones = View::load(&*host.kv, Scope::default().and_key(&tombstone_key(op))).await;
+pub(super) async fn dispose(node: &NodeState, package_id: &PackageId, op: &str) -> Result<(), StoreError> {
+    let tombstones = View::load(&*node.kv, Scope::default().and_key(&tombstone_key(op))).await;
     let was_removed = tombstones.is_ok_and(|view| has_tombstone(&view, op));
-    let (UnitId { name, version }, id) = (unit.clone(), op.to_owned());
-    let files = host.on_disk(move |store| {
+    let (PackageId { name, version }, id) = (package_id.clone(), op.to_owned());
+    let files = node.on_disk(move |store| {
         store.discard(&id)?;
         if !was_removed {
             return store.set_aside(&name, &version, &id);
@@ -33,10 +33,10 @@ pub(super) async fn dispose(host: &Host, unit: &UnitId, op: &str) -> Result<(), 
     });
     let files = files.await?;
     if was_removed {
-        tracing::info!(package = %unit, op, ?files, "deleted the local copy of a removed package");
+        tracing::info!(package = %package_id, op, ?files, "deleted the local copy of a removed package");
     } else {
         tracing::warn!(
-            package = %unit,
+            package = %package_id,
             op,
             ?files,
             "a package has no record; keeping its files for a restore until the space is needed"
@@ -45,27 +45,27 @@ pub(super) async fn dispose(host: &Host, unit: &UnitId, op: &str) -> Result<(), 
     Ok(())
 }
 
-/// Frees the directory of `unit` for the operation `op`, if another operation's copy is there.
-pub(super) async fn dispose_other(host: &Host, unit: &UnitId, op: &str) -> Result<(), StoreError> {
-    match installed(host, unit).await? {
-        Some((other, _)) if other != op => dispose(host, unit, &other).await,
+/// Frees the directory of `package` for the operation `op`, if another operation's copy is there.
+pub(super) async fn dispose_other(node: &NodeState, package: &PackageId, op: &str) -> Result<(), StoreError> {
+    match installed(node, package).await? {
+        Some((other, _)) if other != op => dispose(node, package, &other).await,
         Some(_) | None => Ok(()),
     }
 }
 
 /// Publishes the package's orphan again, if this node has an intact one.
-pub(super) async fn reinstate_orphan(host: &Host, package: &PackageRef) -> Result<(), StoreError> {
+pub(super) async fn reinstate_orphan(node: &NodeState, package: &PackageRef) -> Result<(), StoreError> {
     let op = package.op.clone();
-    if host.on_disk(move |store| store.reinstate(&op)).await? {
-        tracing::info!(package = %package.unit, op = package.op, "a package's record has returned; reinstated its files");
+    if node.on_disk(move |store| store.reinstate(&op)).await? {
+        tracing::info!(package = %package.id, op = package.op, "a package's record has returned; reinstated its files");
     }
     Ok(())
 }
 
 /// Reinstates the orphans whose records have returned. It runs once in each session, because a restore ends all sessions, and
 /// the restored records may not know that this node has a copy.
-pub(crate) async fn recover(host: Arc<Host>, session: ActiveSession) {
-    let orphans = host.on_disk(package_files::PackageStore::orphans).await.unwrap_or_else(|error| {
+pub(crate) async fn recover(node: Arc<NodeState>, session: ActiveSession) {
+    let orphans = node.on_disk(package_files::PackageStore::orphans).await.unwrap_or_else(|error| {
         tracing::warn!(%error, "failed to list the packages that have no record");
         Vec::new()
     });
@@ -74,18 +74,18 @@ pub(crate) async fn recover(host: Arc<Host>, session: ActiveSession) {
     }
     let mut backoff = Policy::UNAVAILABLE.start();
     let ready = loop {
-        match operations(&*host.kv, |unit| unit.state == UnitState::Ready).await {
+        match operations(&*node.kv, |package_record| package_record.state == PackageState::Ready).await {
             Ok(ready) => break ready,
             Err(error) => tracing::warn!(%error, "failed to read the package records; retrying"),
         }
         tokio::time::sleep(backoff.next_delay()).await;
     };
     for (name, version, op) in orphans.into_iter().filter(|(_, _, op)| ready.contains(op)) {
-        let Ok(unit) = UnitId::new(&name, &version) else { continue };
-        let package = PackageRef { unit, op };
-        if let Err(error) = ensure(&host, &session, &package, Requester::Node).await {
-            tracing::warn!(package = %package.unit, %error, "failed to reinstate a package");
+        let Ok(package_record) = PackageId::new(&name, &version) else { continue };
+        let package = PackageRef { id: package_record, op };
+        if let Err(error) = ensure(&node, &session, &package, Requester::Node).await {
+            tracing::warn!(package = %package.id, %error, "failed to reinstate a package");
         }
-        host.wake_package_agent(&package.unit);
+        node.wake_package_agent(&package.id);
     }
 }

@@ -3,20 +3,20 @@
 use futures_util::{FutureExt as _, StreamExt as _};
 use kv_client::{Snapshot, TypedKey as _, WatchBatch, WatchRequest, Watcher};
 use kv_types::KeyRange;
-use records::keys::{CopyKey, NodeKey, UnitKey, below};
-use records::{Scope, UnitId, View};
+use records::keys::{CopyKey, NodeKey, PackageKey, below};
+use records::{PackageId, Scope, View};
 use retry_policy::Policy;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::config::limits::RECHECK_EVERY;
-use crate::state::Host;
+use crate::state::NodeState;
 
 /// Yields views of a package. Their copies come from a watch, and may be newer than their other records. Those are read
 /// when the watch cache shows a change, and every second. A view only tells when to try a write, which has preconditions.
 pub(super) struct PackageWatch<'a> {
-    host: &'a Host,
-    unit: &'a UnitId,
+    node: &'a NodeState,
+    package: &'a PackageId,
     cache: watch::Receiver<View>,
     /// The last view of the watch cache that was examined.
     seen: View,
@@ -26,9 +26,9 @@ pub(super) struct PackageWatch<'a> {
 }
 
 impl<'a> PackageWatch<'a> {
-    pub(crate) fn new(host: &'a Host, unit: &'a UnitId) -> Self {
-        let (cache, seen) = (host.views.clone(), View::default());
-        Self { host, unit, cache, seen, current: None, reload_at: Instant::now(), copies: None }
+    pub(crate) fn new(node: &'a NodeState, package: &'a PackageId) -> Self {
+        let (cache, seen) = (node.views.clone(), View::default());
+        Self { node, package, cache, seen, current: None, reload_at: Instant::now(), copies: None }
     }
 
     /// Returns the current view at the first call, and waits for a newer one after that. `None` means that the node is stopping.
@@ -49,7 +49,7 @@ impl<'a> PackageWatch<'a> {
         loop {
             self.cache.has_changed().ok()?;
             self.seen = self.cache.borrow_and_update().clone();
-            if let Ok(view) = View::load(&*self.host.kv, Scope::version(self.unit)).await {
+            if let Ok(view) = View::load(&*self.node.kv, Scope::version(self.package)).await {
                 self.reload_at = Instant::now() + RECHECK_EVERY;
                 return Some(view.snapshot().clone());
             }
@@ -60,9 +60,9 @@ impl<'a> PackageWatch<'a> {
     /// Waits for changes of the copies, and applies them. Returns `None` if everything must be read again.
     async fn with_new_copies(&mut self, mut current: Snapshot) -> Option<Snapshot> {
         if self.copies.is_none() {
-            let range = KeyRange::prefix(below(CopyKey::PREFIX, self.unit));
+            let range = KeyRange::prefix(below(CopyKey::PREFIX, self.package));
             let request = WatchRequest { range, start_revision: current.revision() + 1, prev_kv: false };
-            self.copies = self.host.kv.watch(request).await.ok();
+            self.copies = self.node.kv.watch(request).await.ok();
         }
         loop {
             // Without a watch, this yields `None`, and the copies are read with everything else.
@@ -98,7 +98,7 @@ impl<'a> PackageWatch<'a> {
     /// Returns true if the watch cache shows a change of the package or of a node that `current` lacks.
     fn is_outdated(&mut self, current: &Snapshot) -> bool {
         let before = std::mem::replace(&mut self.seen, self.cache.borrow_and_update().clone());
-        let key = UnitKey::new(self.unit).encode();
+        let key = PackageKey::new(self.package).encode();
         let changes = [key.as_str(), NodeKey::PREFIX]
             .map(|prefix| self.seen.snapshot().differences(before.snapshot(), prefix.as_bytes()));
         changes.iter().flatten().any(|(_, now)| {

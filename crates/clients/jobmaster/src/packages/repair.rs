@@ -16,12 +16,12 @@ use client_runtime::session::ActiveSession;
 use package_files::{FetchRequest, Manifest as DiskManifest, StoreError, VerifyReport};
 use records::keys::CopyKey;
 use records::packages::{CopyReport, corrupt, fetching, present, was_ready};
-use records::record::{CopyState, PackageRef, Unit};
-use records::{Plan, Rejection, Scope, UnitId, View};
+use records::record::{CopyState, Package, PackageRef};
+use records::{PackageId, Plan, Rejection, Scope, View};
 
 use crate::packages::copy::{CopyError, EnsureError, load, manifest_of};
 use crate::packages::sources::{find_sources, sources_scope};
-use crate::state::Host;
+use crate::state::NodeState;
 use crate::state::locks::OperationLock;
 use crate::state::metrics::End;
 
@@ -31,13 +31,13 @@ const NAMED: usize = 3;
 /// A copy on disk that must be verified before use, and the lock that protects it.
 pub(crate) struct UnverifiedCopy<'a> {
     /// The node's shared state.
-    pub host: &'a Host,
+    pub node: &'a NodeState,
     /// The session under which the copy is reported.
     pub session: &'a ActiveSession,
     /// The view of the records in which the copy was found.
     pub view: &'a View,
     /// The package's record.
-    pub found: &'a Unit,
+    pub found: &'a Package,
     /// Identifies the copy and the reporting node.
     pub report: &'a CopyReport,
     /// The operation's lock.
@@ -47,59 +47,59 @@ pub(crate) struct UnverifiedCopy<'a> {
 impl UnverifiedCopy<'_> {
     /// Verifies the copy, repairs it if necessary, and reports it as PRESENT.
     pub(crate) async fn settle(self) -> Result<(), EnsureError> {
-        let CopyReport { unit, op, .. } = self.report;
-        let scope = Scope::copy_on(unit, &self.report.me.node, self.report.for_job.as_ref());
-        let manifest = manifest_of(self.host, self.session, self.found).await?;
+        let CopyReport { package: package_id, op, .. } = self.report;
+        let scope = Scope::copy_on(package_id, &self.report.me.node, self.report.for_job.as_ref());
+        let manifest = manifest_of(self.node, self.session, self.found).await?;
         let bytes = manifest.total_bytes();
-        let damage = match verify(self.host, unit, op, &manifest).await.map_err(CopyError::from)? {
+        let damage = match verify(self.node, package_id, op, &manifest).await.map_err(CopyError::from)? {
             Some(report) => describe_damage(&report),
             None => Some("the copy is missing".to_owned()),
         };
         let Some(damage) = damage else {
             return Ok(self
-                .host
+                .node
                 .commit(self.session, &scope, |view| present(view, self.report, bytes))
                 .await?);
         };
-        let running = self.host.gates.running(op);
+        let running = self.node.usage_counts.running(op);
         if running > 0 {
             return Err(Rejection::not_yet(format!(
                 "the copy on node {} is damaged ({damage}); it will be replaced when its {running} running uses \
                  have ended",
-                self.host.options.name
+                self.node.options.name
             ))
             .into());
         }
-        tracing::warn!(package = %unit, damage, "the local copy of a package is damaged; replacing it");
-        self.host.commit(self.session, &scope, |view| fetching(view, self.report, 0)).await?;
+        tracing::warn!(package = %package_id, damage, "the local copy of a package is damaged; replacing it");
+        self.node.commit(self.session, &scope, |view| fetching(view, self.report, 0)).await?;
         match self.replace(manifest).await {
             Ok(()) => {
-                self.host.metrics.fetches.get_or_create(&End { end: "ok" }).inc();
-                tracing::info!(package = %unit, bytes, "repaired the local copy of a package");
-                Ok(self.host.commit(self.session, &scope, |view| present(view, self.report, bytes)).await?)
+                self.node.metrics.fetches.get_or_create(&End { end: "ok" }).inc();
+                tracing::info!(package = %package_id, bytes, "repaired the local copy of a package");
+                Ok(self.node.commit(self.session, &scope, |view| present(view, self.report, bytes)).await?)
             }
             Err(error) => {
-                self.host.metrics.fetches.get_or_create(&End { end: "failed" }).inc();
+                self.node.metrics.fetches.get_or_create(&End { end: "failed" }).inc();
                 let reason = format!("the copy is damaged ({damage}), and its repair failed: {error}");
-                tracing::warn!(package = %unit, reason, "failed to repair the local copy of a package");
+                tracing::warn!(package = %package_id, reason, "failed to repair the local copy of a package");
                 let error = CopyError { code: error.code, why: reason };
-                self.host.commit(self.session, &scope, |view| error.plan(view, self.report)).await?;
+                self.node.commit(self.session, &scope, |view| error.plan(view, self.report)).await?;
                 Err(error.into())
             }
         }
     }
 
     async fn replace(&self, manifest: DiskManifest) -> Result<(), CopyError> {
-        let CopyReport { unit, op, .. } = self.report;
-        let row = self.view.get(&CopyKey::new(unit, &self.report.me.node))?;
+        let CopyReport { package, op, .. } = self.report;
+        let row = self.view.get(&CopyKey::new(package, &self.report.me.node))?;
         let is_first_try = row.is_none_or(|row| row.state != CopyState::Failed);
-        let view = load(self.host, self.session, sources_scope(unit)).await?;
-        let sources = find_sources(self.host, &view, unit, self.found, &manifest, is_first_try).await?;
-        let (name, version) = (unit.name.clone(), unit.version.clone());
+        let view = load(self.node, self.session, sources_scope(package)).await?;
+        let sources = find_sources(self.node, &view, package, self.found, &manifest, is_first_try).await?;
+        let (name, version) = (package.name.clone(), package.version.clone());
         let wanted = FetchRequest { op: op.clone(), name: name.clone(), version: version.clone(), manifest };
-        let good = self.host.fetcher.receive(&wanted, &sources).await?;
+        let good = self.node.fetcher.receive(&wanted, &sources).await?;
         let (turn, op, proven) = (self.turn.clone(), op.clone(), was_ready(self.found));
-        self.host
+        self.node
             .on_disk(move |store| {
                 let _turn = turn;
                 if proven {
@@ -116,19 +116,19 @@ impl UnverifiedCopy<'_> {
 
 /// Hashes this node's copy and compares it with `manifest`. Returns `None` if there is no copy.
 async fn verify(
-    host: &Host,
-    unit: &UnitId,
+    node: &NodeState,
+    package: &PackageId,
     op: &str,
     manifest: &DiskManifest,
 ) -> Result<Option<VerifyReport>, StoreError> {
-    let (unit, op, manifest) = (unit.clone(), op.to_owned(), manifest.clone());
-    host.on_disk(move |store| store.verify_against(&unit.name, &unit.version, &op, &manifest)).await
+    let (package, op, manifest) = (package.clone(), op.to_owned(), manifest.clone());
+    node.on_disk(move |store| store.verify_against(&package.name, &package.version, &op, &manifest)).await
 }
 
 /// Describes the damage that [`package_files::PackageStore::quick_verify`] finds in this node's copy, if any.
-pub(crate) async fn quick_damage(host: &Host, unit: &UnitId) -> Option<String> {
-    let unit = unit.clone();
-    match host.on_disk(move |store| store.quick_verify(&unit.name, &unit.version)).await {
+pub(crate) async fn quick_damage(node: &NodeState, package: &PackageId) -> Option<String> {
+    let package = package.clone();
+    match node.on_disk(move |store| store.quick_verify(&package.name, &package.version)).await {
         Ok(report) => describe_damage(&report?),
         Err(error) => Some(error.to_string()),
     }
@@ -150,16 +150,16 @@ pub(crate) fn describe_damage(report: &VerifyReport) -> Option<String> {
 /// Marks this node's copy as CORRUPT, so that the agent replaces it. A record that is already unusable is not changed.
 /// Returns true if the record is now CORRUPT.
 pub(crate) async fn mark_corrupt(
-    host: &Host,
+    node: &NodeState,
     session: &ActiveSession,
     package: &PackageRef,
     damage: &str,
 ) -> Result<bool, Rejection> {
     let report = crate::packages::copy::report(session, package);
-    let key = CopyKey::new(&package.unit, &report.me.node);
-    let scope = Scope::copy_on(&package.unit, &report.me.node, None);
-    let _reread = host.rereads.afterwards(&package.unit);
-    host.commit(session, &scope, |view| {
+    let key = CopyKey::new(&package.id, &report.me.node);
+    let scope = Scope::copy_on(&package.id, &report.me.node, None);
+    let _reread = node.rereads.afterwards(&package.id);
+    node.commit(session, &scope, |view| {
         let state = view.get(&key)?.filter(|row| row.op == package.op).map(|row| row.state);
         Ok(match state {
             Some(CopyState::Present | CopyState::Draining) => corrupt(view, &report, damage)?.map(|()| true),

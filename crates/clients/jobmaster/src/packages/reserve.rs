@@ -2,7 +2,7 @@
 
 use kv_types::LeaseId;
 use records::packages::{Reserve, Reserved, reserve_package};
-use records::{Class, Rejection, UnitId, View};
+use records::{Class, PackageId, Rejection, View};
 
 use crate::config::limits::REQUEST_KEPT;
 use crate::packages::failover::{Resumed, resume_stalled};
@@ -33,24 +33,24 @@ pub(crate) async fn reserve(
             _manifest_lock = Some(operation.lock_manifest(digest).await?);
         }
         let planner = |view: &View| reserve_package(view, &params);
-        Ok(records::commit(&*operation.host.kv, &scope, planner).await?.result)
+        Ok(records::commit(&*operation.node.kv, &scope, planner).await?.result)
     })
     .await;
     // After an unknown outcome, the request's record may be attached to the lease.
     let may_use_lease = matches!(outcome, Ok(Reserved::Started { .. }) | Err(CreateError::Unknown(_)));
     if !may_use_lease && let Some((_, lease)) = params.request {
-        let _ = operation.host.kv.lease_revoke(lease).await;
+        let _ = operation.node.kv.lease_revoke(lease).await;
     }
     outcome
 }
 
 /// Grants the lease that limits how long the store remembers the outcome of a request id.
 async fn grant_outcome_lease(operation: &Operation) -> Result<LeaseId, CreateError> {
-    let granted = operation.host.kv.lease_grant(0, REQUEST_KEPT).await;
+    let granted = operation.node.kv.lease_grant(0, REQUEST_KEPT).await;
     Ok(granted.map_err(|error| CreateError::Unknown(error.to_string()))?.id)
 }
 
 /// Returns the error for a retry that arrives while its first attempt is still running.
-pub(crate) fn still_running(unit: &UnitId) -> CreateError {
-    Rejection::new(Class::InProgress, format!("{unit} is being created by the same request")).into()
+pub(crate) fn still_running(package: &PackageId) -> CreateError {
+    Rejection::new(Class::InProgress, format!("{package} is being created by the same request")).into()
 }

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use client_runtime::node_api::NodeClient;
 use futures_util::future::join_all;
 use package_files::Manifest;
-use records::keys::{CopyKey, UnitKey, encode_segment, encode_value};
-use records::nodes::live_servers;
+use records::keys::{CopyKey, PackageKey, encode_segment, encode_value};
+use records::nodes::live_nodes;
 use records::packages::{PackageStatus, ready_package};
-use records::record::{CopyState, Unit};
+use records::record::{CopyState, Package};
 use records::{Class, Rejection, View};
 use serde_json::Value;
 use tokio::time::Instant;
@@ -23,13 +23,13 @@ use crate::state::request_session;
 use crate::transfer::error::CreateError;
 
 /// Loads the package, which must be READY.
-pub(crate) async fn load_ready(operation: &Operation) -> Result<(View, Unit), CreateError> {
-    let view = View::load(&*operation.host.kv, operation.scope().and_references(&operation.unit)).await;
+pub(crate) async fn load_ready(operation: &Operation) -> Result<(View, Package), CreateError> {
+    let view = View::load(&*operation.node.kv, operation.scope().and_references(&operation.package)).await;
     let view = view.map_err(|error| CreateError::Unknown(error.to_string()))?;
-    ready_package(&view, &operation.unit)?;
-    let found = view.get(&UnitKey::new(&operation.unit))?;
+    ready_package(&view, &operation.package)?;
+    let found = view.get(&PackageKey::new(&operation.package))?;
     let found =
-        found.ok_or_else(|| Rejection::not_found(format!("there is no package {}", operation.unit)))?;
+        found.ok_or_else(|| Rejection::not_found(format!("there is no package {}", operation.package)))?;
     Ok((view, found.value))
 }
 
@@ -38,7 +38,7 @@ pub(crate) async fn check_same_content(
     operation: &Operation,
     offered: &Manifest,
     offered_modes: FileModes,
-) -> Result<Unit, CreateError> {
+) -> Result<Package, CreateError> {
     let (_, found) = load_ready(operation).await?;
     compare_content(operation, &found, offered, offered_modes).await?;
     Ok(found)
@@ -47,16 +47,16 @@ pub(crate) async fn check_same_content(
 /// Fails with EXISTS unless the package `found` has the `offered` content. Modes count only if both sides record them.
 pub(super) async fn compare_content(
     operation: &Operation,
-    found: &Unit,
+    found: &Package,
     offered: &Manifest,
     offered_modes: FileModes,
 ) -> Result<(), CreateError> {
     if found.manifest == Some(offered.digest().to_string()) {
         return Ok(());
     }
-    let session = request_session(&operation.host).ok_or(CreateError::NotRegistered)?;
+    let session = request_session(&operation.node).ok_or(CreateError::NotRegistered)?;
     let _done = session.lost.clone().drop_guard();
-    let stored = manifest_of(&operation.host, &session, found).await;
+    let stored = manifest_of(&operation.node, &session, found).await;
     let difference = match stored {
         Ok(stored) if stored.files() == offered.files() => {
             if offered_modes == FileModes::Omitted || FileModes::of(found) == FileModes::Omitted {
@@ -68,7 +68,7 @@ pub(super) async fn compare_content(
     };
     let text = format!(
         "{} already exists with {difference}: remove it first or use another version",
-        operation.unit
+        operation.package
     );
     Err(Rejection::new(Class::Exists, text).into())
 }
@@ -85,18 +85,18 @@ pub(crate) enum Source {
 /// Verifies and repairs every copy, and returns the package's status. Fails with UNIT_NOT_READY if no node has an intact
 /// copy afterwards.
 pub(crate) async fn restore(operation: &Operation, source: Source) -> Result<PackageStatus, CreateError> {
-    let Operation { host, unit, .. } = operation;
+    let Operation { node: node_state, package: package_id, .. } = operation;
     let (view, found) = load_ready(operation).await?;
     let restore = Restore::new(operation, &found)?;
     let (mut holders, mut bystander) = (Vec::new(), None);
-    for (server, node) in live_servers(&view)? {
+    for (live_node, node) in live_nodes(&view)? {
         let Some(address) = node.value.node_address else { continue };
-        let state = view.readable(&CopyKey::new(unit, &server.node))?.map(|row| row.state);
+        let state = view.readable(&CopyKey::new(package_id, &live_node.node))?.map(|row| row.state);
         let first_call = if state == Some(CopyState::Present) { Call::Verify } else { Call::Pull };
-        let holder = Holder { node: server.node, address, first_call };
+        let holder = Holder { node: live_node.node, address, first_call };
         if state.is_some() || found.targets.contains(&holder.node) {
             holders.push(holder);
-        } else if holder.node == host.options.name {
+        } else if holder.node == node_state.options.name {
             bystander = Some(holder);
         }
     }
@@ -117,13 +117,13 @@ pub(crate) async fn restore(operation: &Operation, source: Source) -> Result<Pac
             Source::StagedFiles => "",
             Source::OtherCopies => "; send its files to restore it, for example with metactl icp create",
         };
-        let text = format!("{unit} is LOST: no live node has an intact copy{advice}{reasons}");
-        return Err(Rejection::new(Class::UnitNotReady, text).into());
+        let text = format!("{package_id} is LOST: no live node has an intact copy{advice}{reasons}");
+        return Err(Rejection::new(Class::PackageNotReady, text).into());
     }
     // A node that had no source at first has one now.
     let failed = holders.iter().filter(|holder| failures.contains_key(&holder.node));
     for (node, reason) in restore.on_each(failed.map(|holder| (holder, Call::Pull)).collect()).await {
-        tracing::warn!(package = %unit, node, reason, "failed to restore a copy");
+        tracing::warn!(package = %package_id, node, reason, "failed to restore a copy");
     }
     operation.status().await
 }
@@ -152,9 +152,9 @@ pub(super) struct Restore<'a> {
 }
 
 impl<'a> Restore<'a> {
-    pub(super) fn new(operation: &'a Operation, found: &'a Unit) -> Result<Self, CreateError> {
-        let host = &operation.host;
-        let client = NodeClient::with_transport(host.views.clone(), host.fetcher.peers().transport().clone());
+    pub(super) fn new(operation: &'a Operation, found: &'a Package) -> Result<Self, CreateError> {
+        let node = &operation.node;
+        let client = NodeClient::with_transport(node.views.clone(), node.fetcher.peers().transport().clone());
         Ok(Self {
             operation,
             client: client.map_err(|error| CreateError::Unknown(error.to_string()))?,
@@ -183,9 +183,12 @@ impl<'a> Restore<'a> {
     }
 
     async fn post(&self, holder: &Holder, action: &str) -> Result<Value, String> {
-        let unit = &self.operation.unit;
-        let path =
-            format!("/packages/{}/{}/{action}", encode_segment(&unit.name), encode_segment(&unit.version));
+        let package = &self.operation.package;
+        let path = format!(
+            "/packages/{}/{}/{action}",
+            encode_segment(&package.name),
+            encode_segment(&package.version)
+        );
         let limit = self.operation.deadline.saturating_duration_since(Instant::now());
         let response =
             self.client.post(&holder.address, &path, limit).await.map_err(|error| error.to_string())?;

@@ -20,7 +20,7 @@ impl RetryOn {
     fn matches(self, error: &CreateError) -> bool {
         match error {
             CreateError::Unknown(_) => matches!(self, Self::StoreErrors | Self::Both),
-            CreateError::Refused(rejection) => {
+            CreateError::Rejected(rejection) => {
                 rejection.transient && matches!(self, Self::TransientRejections | Self::Both)
             }
             _ => false,

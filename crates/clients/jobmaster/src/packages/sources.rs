@@ -4,16 +4,16 @@ use client_runtime::node_api::sources;
 use futures_util::{StreamExt as _, stream};
 use package_files::{Digest, Manifest};
 use records::keys::CopyKey;
-use records::nodes::live_servers;
-use records::record::Unit;
-use records::{Rejection, Scope, UnitId, View};
+use records::nodes::live_nodes;
+use records::record::Package;
+use records::{PackageId, Rejection, Scope, View};
 
 use crate::config::limits::MAX_ASKED_NODES;
-use crate::state::Host;
+use crate::state::NodeState;
 
 /// Returns the scope of [`find_sources`]: the nodes and the package's copies.
-pub(crate) fn sources_scope(unit: &UnitId) -> Scope {
-    Scope::nodes().and_copies(unit)
+pub(crate) fn sources_scope(package: &PackageId) -> Scope {
+    Scope::nodes().and_copies(package)
 }
 
 /// Returns the addresses of the package's holders. Without any, returns those of the nodes that have some of its files,
@@ -21,22 +21,22 @@ pub(crate) fn sources_scope(unit: &UnitId) -> Scope {
 ///
 /// Nodes with a damaged copy are included only if `include_damaged`: retries would download the same bad bytes forever.
 pub(crate) async fn find_sources(
-    host: &Host,
+    node_state: &NodeState,
     view: &View,
-    unit: &UnitId,
-    found: &Unit,
+    package: &PackageId,
+    found: &Package,
     manifest: &Manifest,
     include_damaged: bool,
 ) -> Result<Vec<String>, Rejection> {
-    let holders = sources(view, unit, found, &host.options.name)?;
+    let holders = sources(view, package, found, &node_state.options.name)?;
     if !holders.is_empty() {
         return Ok(holders);
     }
     let mut peers = Vec::new();
-    for (server, node) in live_servers(view)? {
-        let has_copy = view.created_at(&CopyKey::new(unit, &server.node))?.is_some();
-        if server.node != host.options.name && (include_damaged || !has_copy) {
-            peers.extend(node.value.node_address.map(|address| host.fetcher.peers().at(address)));
+    for (live_node, node) in live_nodes(view)? {
+        let has_copy = view.created_at(&CopyKey::new(package, &live_node.node))?.is_some();
+        if live_node.node != node_state.options.name && (include_damaged || !has_copy) {
+            peers.extend(node.value.node_address.map(|address| node_state.fetcher.peers().at(address)));
         }
     }
     let digests: Vec<Digest> = manifest.files().iter().map(|file| file.blake3).collect();

@@ -3,25 +3,29 @@
 use std::sync::atomic::Ordering;
 
 use package_files::{Manifest, StoreError};
-use records::record::UnitOrigin;
+use records::record::PackageOrigin;
 
-use crate::state::Host;
+use crate::state::NodeState;
 
 /// A package of at most this size needs only `icp.min-free`, so that a node whose disk other data has filled stays usable.
 const NEGLIGIBLE_BYTES: u64 = 1 << 20;
 
 /// Fails if a new package of this size would take the space that the node keeps free by deleting logs. The files of a run are
 /// exempt like its job, because they are removed after it.
-pub(super) async fn check_reserve(host: &Host, origin: UnitOrigin, bytes: u64) -> Result<(), StoreError> {
-    if origin == UnitOrigin::Private || bytes <= NEGLIGIBLE_BYTES {
+pub(super) async fn check_reserve(
+    node: &NodeState,
+    origin: PackageOrigin,
+    bytes: u64,
+) -> Result<(), StoreError> {
+    if origin == PackageOrigin::Private || bytes <= NEGLIGIBLE_BYTES {
         return Ok(());
     }
-    let reserve = host.upload_reserve_bytes.load(Ordering::Relaxed);
-    host.on_disk(move |store| store.check_space_above(bytes, reserve)).await
+    let reserve = node.upload_reserve_bytes.load(Ordering::Relaxed);
+    node.on_disk(move |store| store.check_space_above(bytes, reserve)).await
 }
 
 /// Returns how much of the package of `op` this node does not have yet.
-pub(super) async fn lacking_bytes(host: &Host, op: &str, manifest: &Manifest) -> u64 {
+pub(super) async fn lacking_bytes(node: &NodeState, op: &str, manifest: &Manifest) -> u64 {
     let (op, manifest) = (op.to_owned(), manifest.clone());
-    host.on_disk(move |store| store.lacking_bytes(&op, &manifest)).await
+    node.on_disk(move |store| store.lacking_bytes(&op, &manifest)).await
 }

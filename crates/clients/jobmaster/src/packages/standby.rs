@@ -9,9 +9,9 @@ use client_runtime::session::ActiveSession;
 use package_files::fetch::download_received;
 use package_files::peer::Peer;
 use package_files::{FileEntry, Manifest, PackageStore, StoreError};
-use records::keys::{NodeKey, UnitKey};
+use records::keys::{NodeKey, PackageKey};
 use records::packages::standby;
-use records::record::{NodeRef, PackageRef, Unit, UnitState};
+use records::record::{NodeRef, Package, PackageRef, PackageState};
 use records::{Rejection, Scope, View, nodes};
 use tokio::time::timeout;
 
@@ -19,51 +19,52 @@ use crate::config::limits::{STANDBY_MIN_BYTES, STANDBY_POLL};
 use crate::packages::copy::{CopyError, EnsureError, load, manifest_of};
 use crate::packages::interrupt::when_superseded;
 use crate::packages::space::{check_reserve, lacking_bytes};
-use crate::state::Host;
+use crate::state::NodeState;
 
 /// Returns true if `me` should be copying the upload of this package.
-pub(crate) fn is_standby(view: &View, unit: &Unit, me: &NodeRef) -> Result<bool, Rejection> {
-    Ok(unit.state == UnitState::Creating
-        && unit.uploading
-        && unit.bytes >= STANDBY_MIN_BYTES
-        && nodes::is_alive(view, &unit.coordinator)?
-        && standby(view, unit)?.as_ref() == Some(&me.node))
+pub(crate) fn is_standby(view: &View, package: &Package, me: &NodeRef) -> Result<bool, Rejection> {
+    Ok(package.state == PackageState::Creating
+        && package.uploading
+        && package.bytes >= STANDBY_MIN_BYTES
+        && nodes::is_alive(view, &package.coordinator)?
+        && standby(view, package)?.as_ref() == Some(&me.node))
 }
 
 /// Applies [`is_standby`] to the watch cache.
-pub(crate) fn stands_by(host: &Host, session: &ActiveSession, package: &PackageRef) -> bool {
-    let view = host.views.borrow().clone();
-    let unit = view.get(&UnitKey::new(&package.unit)).ok().flatten();
-    unit.is_some_and(|unit| is_standby(&view, &unit, &session.me).unwrap_or(false))
+pub(crate) fn stands_by(node: &NodeState, session: &ActiveSession, package: &PackageRef) -> bool {
+    let view = node.views.borrow().clone();
+    let package_id = view.get(&PackageKey::new(&package.id)).ok().flatten();
+    package_id.is_some_and(|package_id| is_standby(&view, &package_id, &session.me).unwrap_or(false))
 }
 
 /// Copies what the coordinator receives, until the upload ends or another node coordinates it.
 pub(crate) async fn follow_upload(
-    host: &Host,
+    node_state: &NodeState,
     session: &ActiveSession,
     package: &PackageRef,
 ) -> Result<(), EnsureError> {
-    let PackageRef { unit, op } = package;
-    let _turn = host.turns.of(op).lock_owned().await;
-    let view = load(host, session, Scope::operation(unit)).await?;
-    let found = view.get(&UnitKey::new(unit))?.filter(|found| found.op == *op);
+    let PackageRef { id: package_id, op } = package;
+    let _turn = node_state.turns.of(op).lock_owned().await;
+    let view = load(node_state, session, Scope::operation(package_id)).await?;
+    let found = view.get(&PackageKey::new(package_id))?.filter(|found| found.op == *op);
     let Some(found) = found else { return Ok(()) };
     let coordinator = view.get(&NodeKey::new(&found.coordinator.node))?;
     let address = coordinator.and_then(|node| node.value.node_address);
     let (true, Some(address)) = (is_standby(&view, &found, &session.me)?, address) else {
-        return Err(Rejection::not_yet(format!("{unit} has no upload to copy")).into());
+        return Err(Rejection::not_yet(format!("{package_id} has no upload to copy")).into());
     };
-    let (manifest, id) = (manifest_of(host, session, &found).await?, op.clone());
-    let bytes = lacking_bytes(host, op, &manifest).await;
-    check_reserve(host, found.origin, bytes).await.map_err(CopyError::from)?;
-    let parts = host.on_disk(move |store| parts_of(store, &id, &manifest)).await.map_err(CopyError::from)?;
-    let (stop, _watching) = when_superseded(host, unit, &found);
-    let (mut views, key) = (host.views.clone(), UnitKey::new(unit));
+    let (manifest, id) = (manifest_of(node_state, session, &found).await?, op.clone());
+    let bytes = lacking_bytes(node_state, op, &manifest).await;
+    check_reserve(node_state, found.origin, bytes).await.map_err(CopyError::from)?;
+    let parts =
+        node_state.on_disk(move |store| parts_of(store, &id, &manifest)).await.map_err(CopyError::from)?;
+    let (stop, _watching) = when_superseded(node_state, package_id, &found);
+    let (mut views, key) = (node_state.views.clone(), PackageKey::new(package_id));
     let is_announced = |view: &View| {
         let now = view.get(&key).ok().flatten();
         now.is_some_and(|now| now.epoch == found.epoch && !now.uploading)
     };
-    let coordinator = host.fetcher.downloads().until(stop.clone()).at(address);
+    let coordinator = node_state.fetcher.downloads().until(stop.clone()).at(address);
     while !stop.is_cancelled() {
         copy_new_bytes(&coordinator, op, &parts).await.map_err(CopyError::from)?;
         let announced = async { views.wait_for(is_announced).await.is_ok() };

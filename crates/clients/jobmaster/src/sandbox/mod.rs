@@ -23,10 +23,10 @@ use self::account::{EXECUTE, READ, permits};
 pub(crate) use self::defaults::java_paths;
 use self::policy::Policy;
 use crate::config::sandbox::Level;
-use crate::config::{HostConfig, NodeOptions};
+use crate::config::{NodeConfig, NodeOptions};
 
 /// Rejects shared paths that are missing or would undermine the sandbox.
-pub(crate) fn check(config: &HostConfig, tools: &[PathBuf]) -> Result<(), ConfigError> {
+pub(crate) fn check(config: &NodeConfig, tools: &[PathBuf]) -> Result<(), ConfigError> {
     Policy::of(config, tools).map(drop)
 }
 
@@ -34,7 +34,7 @@ pub(crate) fn check(config: &HostConfig, tools: &[PathBuf]) -> Result<(), Config
 pub(crate) fn inherited_variables(options: &NodeOptions) -> impl Iterator<Item = (OsString, OsString)> {
     std::env::vars_os().filter(|(name, _)| {
         let name = name.to_string_lossy();
-        let configured = options.host.sandbox.pass_env.iter().map(String::as_str);
+        let configured = options.config.sandbox.pass_env.iter().map(String::as_str);
         let mut patterns = defaults::VARIABLES.into_iter().chain(configured);
         options.sandbox.level.is_none()
             || patterns.any(|it| it.strip_suffix('*').map_or(name == it, |prefix| name.starts_with(prefix)))
@@ -53,7 +53,7 @@ pub(crate) struct Sandbox<'a> {
 impl<'a> Sandbox<'a> {
     /// `tools` are the installations that the program needs.
     pub(crate) fn new(
-        config: &HostConfig,
+        config: &NodeConfig,
         level: &'a Level,
         dir: &'a AttemptDir,
         tools: &[PathBuf],

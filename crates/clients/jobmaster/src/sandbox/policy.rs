@@ -18,7 +18,7 @@ use super::account::{WRITE, permits};
 use super::defaults::{DEVICE_LINKS, HIDDEN_PATHS, HOST_READ_PATHS, HOST_TMP_PATHS, system_paths};
 use super::paths::{Hidden, Resolved, Visible};
 use super::resolver;
-use crate::config::HostConfig;
+use crate::config::NodeConfig;
 use crate::config::sandbox::{Account, secrets_of};
 
 const READ_KEY: &str = "job.sandbox.read-paths";
@@ -37,7 +37,7 @@ pub(super) struct Policy {
 
 impl Policy {
     /// `tools` are the installations of Java and Flink.
-    pub(crate) fn of(config: &HostConfig, tools: &[PathBuf]) -> Result<Self, ConfigError> {
+    pub(crate) fn of(config: &NodeConfig, tools: &[PathBuf]) -> Result<Self, ConfigError> {
         let mut hidden = secrets_of(config);
         hidden.extend(config.sandbox.hidden_paths.iter().cloned().chain(HIDDEN_PATHS.map(String::from)));
         let hidden = Hidden::new(hidden.iter().map(Path::new));

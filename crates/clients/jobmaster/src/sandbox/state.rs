@@ -10,7 +10,7 @@ use server_runtime::ConfigError;
 use super::account::{EXECUTE, READ, permits};
 use super::paths::Resolved;
 use super::policy::Policy;
-use crate::config::HostConfig;
+use crate::config::NodeConfig;
 use crate::config::sandbox::Level;
 
 /// The access of this node's jobs to savepoints and checkpoints on a file system.
@@ -24,7 +24,7 @@ pub(crate) struct StateAccess<'a> {
 
 impl<'a> StateAccess<'a> {
     pub(crate) fn new(
-        config: &HostConfig,
+        config: &NodeConfig,
         level: Option<&'a Level>,
         root: Option<&'a Path>,
     ) -> Result<Self, ConfigError> {

@@ -15,7 +15,7 @@ pub(crate) struct Inspections {
 #[derive(Debug, Clone)]
 pub(crate) enum InspectionResult {
     Files(Arc<Inspection>),
-    Refused(Finding),
+    Rejected(Finding),
 }
 
 impl Inspections {
@@ -23,7 +23,7 @@ impl Inspections {
     pub(crate) fn finding(&self, op: &str) -> Option<Finding> {
         Some(match self.by_op.lock().get(op)? {
             InspectionResult::Files(found) => Finding::Found { files: found.manifest.clone() },
-            InspectionResult::Refused(finding) => finding.clone(),
+            InspectionResult::Rejected(finding) => finding.clone(),
         })
     }
 
@@ -39,7 +39,7 @@ impl Inspections {
     pub(crate) fn files(&self, op: &str) -> Option<Arc<Inspection>> {
         match self.by_op.lock().get(op)? {
             InspectionResult::Files(found) => Some(found.clone()),
-            InspectionResult::Refused(_) => None,
+            InspectionResult::Rejected(_) => None,
         }
     }
 }

@@ -23,7 +23,7 @@ use client_runtime::session::{ActiveSession, Session};
 use client_runtime::settings::CautiousSettings;
 use kv_client::Kv;
 use package_files::{Fetcher, PackageStore};
-use records::{Failure, Plan, Rejection, Scope, UnitId, View, commit};
+use records::{Failure, PackageId, Plan, Rejection, Scope, View, commit};
 use retry_policy::Policy;
 use server_runtime::{Rounds, Shutdown};
 use tls_kit::secrets::Recipient;
@@ -34,7 +34,7 @@ use crate::blocking::blocking;
 use crate::config::NodeOptions;
 use crate::engine::argument_file::ArgumentFileSupport;
 use crate::engine::flink::Flink;
-use crate::engine::flink::application::ApplicationHost;
+use crate::engine::flink::application::ApplicationSupport;
 use crate::mounts::Mounts;
 use crate::state::inspections::Inspections;
 use crate::state::job_dirs::JobDirLocks;
@@ -52,7 +52,7 @@ use crate::transfer::fan_out::FanOut;
 use crate::transfer::upload::Uploads;
 
 /// The state that the subsystems of one node share.
-pub(crate) struct Host {
+pub(crate) struct NodeState {
     /// The node's options.
     pub options: NodeOptions,
     /// The client of the store.
@@ -66,7 +66,7 @@ pub(crate) struct Host {
     /// Fetches packages from other nodes.
     pub fetcher: Fetcher,
     /// The number of local uses of each package.
-    pub gates: UsageCounts,
+    pub usage_counts: UsageCounts,
     /// The operations that this node is coordinating.
     pub creates: UsageCounts,
     /// The resumable uploads of those operations.
@@ -84,7 +84,7 @@ pub(crate) struct Host {
     /// The Flink cluster that it submits jobs to, if any.
     pub flink: Option<Arc<Flink>>,
     /// What it adds to the processes of Flink applications, if it runs them.
-    pub(crate) applications: Option<Arc<ApplicationHost>>,
+    pub(crate) applications: Option<Arc<ApplicationSupport>>,
     pub(crate) self_tests: SelfTests,
     /// The key pair for which dispatchers encrypt the secrets of this node's jobs.
     pub recipient: Recipient,
@@ -122,7 +122,7 @@ pub(crate) struct Host {
     /// Wakes the package agent when the disk has changed but no record has.
     pub disk_changed: Notify,
     /// The packages that this concerns. If there is none, the agent lists the whole disk.
-    pub(crate) touched: parking_lot::Mutex<BTreeSet<UnitId>>,
+    pub(crate) touched: parking_lot::Mutex<BTreeSet<PackageId>>,
     /// Wakes the garbage collector.
     pub leftovers: Notify,
     /// The free space that a new package must leave, as of the last measurement of the disk.
@@ -131,7 +131,7 @@ pub(crate) struct Host {
     pub shutdown: Shutdown,
 }
 
-impl Host {
+impl NodeState {
     /// Returns a new source of the leases that expire the records of ended jobs.
     pub(crate) fn job_retention(&self) -> Retention {
         Retention::of_setting(&self.settings, "job.retention", self.options.job_retention)
@@ -149,7 +149,7 @@ impl Host {
         loop {
             match commit(&*self.kv, scope, &planner).await {
                 Ok(done) => return Ok(done.result),
-                Err(Failure::Refused(rejection)) => return Err(rejection),
+                Err(Failure::Rejected(rejection)) => return Err(rejection),
                 Err(error) => tracing::warn!(%error, "failed to write to the store; retrying"),
             }
             tokio::select! {
@@ -162,8 +162,8 @@ impl Host {
     }
 
     /// Makes the package agent look at one package's copy on disk again.
-    pub(crate) fn wake_package_agent(&self, unit: &UnitId) {
-        self.touched.lock().insert(unit.clone());
+    pub(crate) fn wake_package_agent(&self, package: &PackageId) {
+        self.touched.lock().insert(package.clone());
         self.disk_changed.notify_one();
     }
 
@@ -178,11 +178,11 @@ impl Host {
 }
 
 /// The current session for one request; `None` while the node is not registered. Cancel `lost` when the request ends.
-pub(crate) fn request_session(host: &Host) -> Option<ActiveSession> {
-    let session = host.session.borrow().clone()?;
+pub(crate) fn request_session(node: &NodeState) -> Option<ActiveSession> {
+    let session = node.session.borrow().clone()?;
     let lost = CancellationToken::new();
-    let (mut sessions, mine, ends) = (host.session.clone(), session.clone(), lost.clone());
-    let end = host.shutdown.token();
+    let (mut sessions, mine, ends) = (node.session.clone(), session.clone(), lost.clone());
+    let end = node.shutdown.token();
     tokio::spawn(async move {
         tokio::select! {
             _ = sessions.wait_for(|now| now.as_ref() != Some(&mine)) => ends.cancel(),

@@ -1,10 +1,10 @@
 //! Lets a node's tasks make its watch cache read a package again. No notice announces a node's writes to its own copies.
 
-use records::UnitId;
+use records::PackageId;
 use tokio::sync::{mpsc, oneshot};
 
 /// A package to read, and the caller that waits for a view with the result.
-pub(crate) type Reread = (UnitId, oneshot::Sender<()>);
+pub(crate) type Reread = (PackageId, oneshot::Sender<()>);
 
 /// The sending side of the requests.
 #[derive(Clone)]
@@ -17,29 +17,29 @@ impl Rereads {
     }
 
     /// Returns when the views have the package's current records, or the cache has stopped.
-    pub(crate) async fn read(&self, unit: &UnitId) {
-        let _ = self.request(unit).await;
+    pub(crate) async fn read(&self, package: &PackageId) {
+        let _ = self.request(package).await;
     }
 
     /// Has the package read when the result is dropped, which also covers a task that is cancelled.
-    pub(crate) fn afterwards<'a>(&'a self, unit: &'a UnitId) -> RereadGuard<'a> {
-        RereadGuard { rereads: self, unit }
+    pub(crate) fn afterwards<'a>(&'a self, package: &'a PackageId) -> RereadGuard<'a> {
+        RereadGuard { rereads: self, package }
     }
 
-    fn request(&self, unit: &UnitId) -> oneshot::Receiver<()> {
+    fn request(&self, package: &PackageId) -> oneshot::Receiver<()> {
         let (done, is_done) = oneshot::channel();
-        let _ = self.0.send((unit.clone(), done));
+        let _ = self.0.send((package.clone(), done));
         is_done
     }
 }
 
 pub(crate) struct RereadGuard<'a> {
     rereads: &'a Rereads,
-    unit: &'a UnitId,
+    package: &'a PackageId,
 }
 
 impl Drop for RereadGuard<'_> {
     fn drop(&mut self) {
-        drop(self.rereads.request(self.unit));
+        drop(self.rereads.request(self.package));
     }
 }

@@ -6,7 +6,7 @@ use records::record::{Fault, Job, Node, Runtime};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::config::HostConfig;
+use crate::config::NodeConfig;
 use crate::engine::flink::Flink;
 use crate::engine::flink::installations::Installations;
 use crate::engine::process::find_program;
@@ -50,7 +50,7 @@ impl Findings {
 impl SelfTests {
     /// A Java that is not installed is known at once. Everything else counts as working until its first test.
     pub(crate) fn new(
-        config: &HostConfig,
+        config: &NodeConfig,
         flink: Option<&Flink>,
         installations: Option<&Installations>,
     ) -> Self {

@@ -95,22 +95,22 @@ mod tests {
 
     #[tokio::test]
     async fn a_use_counts_until_it_is_dropped() {
-        let gates = UsageCounts::default();
-        let (a, b) = (gates.hold("op"), gates.hold("op"));
-        assert_eq!(gates.count("op"), 2);
+        let usages = UsageCounts::default();
+        let (a, b) = (usages.hold("op"), usages.hold("op"));
+        assert_eq!(usages.count("op"), 2);
         drop(a);
         drop(b);
-        assert_eq!(gates.count("op"), 0);
-        gates.changed().await;
+        assert_eq!(usages.count("op"), 0);
+        usages.changed().await;
     }
 
     #[test]
     fn a_use_that_waits_for_the_copy_does_not_run_on_it() {
-        let gates = UsageCounts::default();
-        let (_runs, _starts) = (gates.hold("op"), gates.hold("op"));
-        let waiting = gates.wait("op");
-        assert_eq!((gates.count("op"), gates.running("op")), (2, 1));
+        let usages = UsageCounts::default();
+        let (_runs, _starts) = (usages.hold("op"), usages.hold("op"));
+        let waiting = usages.wait("op");
+        assert_eq!((usages.count("op"), usages.running("op")), (2, 1));
         drop(waiting);
-        assert_eq!(gates.running("op"), 2);
+        assert_eq!(usages.running("op"), 2);
     }
 }

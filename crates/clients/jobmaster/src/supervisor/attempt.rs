@@ -88,7 +88,7 @@ impl Attempt {
         dir.prepare(spec)?;
         let permit = (right == RightToRun::Leased).then(|| pipes.new_permit());
         let deadline = permit.as_ref().map_or(Boottime::NEVER, |it| Boottime::from_ms(it.deadline_ms()));
-        let work_dir = dir.path().ancestors().nth(3).filter(|_| !options.host.reattach_timeout.is_zero());
+        let work_dir = dir.path().ancestors().nth(3).filter(|_| !options.config.reattach_timeout.is_zero());
         let named = work_dir.zip(handover.as_ref()).and_then(|(work_dir, handover)| {
             let control = ControlPath::of(work_dir, spec);
             let created = HandoverFile::create(handover, permit.as_ref()).and_then(|file| Ok((file, control.create()?)));

@@ -10,7 +10,7 @@ use crate::transfer::multipart::ReceiveError;
 #[derive(Debug)]
 pub(crate) enum CreateError {
     /// A planner rejected the request.
-    Refused(Rejection),
+    Rejected(Rejection),
     /// The request body could not be received or stored.
     Received(ReceiveError),
     /// The create failed and was rolled back.
@@ -35,14 +35,14 @@ impl CreateError {
 
 impl From<Rejection> for CreateError {
     fn from(rejection: Rejection) -> Self {
-        Self::Refused(rejection)
+        Self::Rejected(rejection)
     }
 }
 
 impl From<Failure> for CreateError {
     fn from(failure: Failure) -> Self {
         match failure {
-            Failure::Refused(rejection) => Self::Refused(rejection),
+            Failure::Rejected(rejection) => Self::Rejected(rejection),
             other => Self::Unknown(other.to_string()),
         }
     }
@@ -57,7 +57,7 @@ impl From<StoreError> for CreateError {
 /// Returns the one-line message for the package's record and the response.
 pub(crate) fn reason_of(error: &CreateError) -> String {
     match error {
-        CreateError::Refused(rejection) => rejection.text.clone(),
+        CreateError::Rejected(rejection) => rejection.text.clone(),
         CreateError::Received(ReceiveError::Store(error)) => error.to_string(),
         CreateError::Received(ReceiveError::Body(FormError::Broken(reason))) => {
             format!("the upload was interrupted: {reason}")

@@ -15,7 +15,7 @@ use records::record::{CopyState, Job, JobState, NodeDrain, PackageRef};
 use records::{Scope, TxnBuilder, View, commit};
 use serde_json::{Value, json};
 
-use crate::common::{Cluster, TestNode, deploy, deploy_to, fake_main, snapshot_files, spec, unit};
+use crate::common::{Cluster, TestNode, deploy, deploy_to, fake_main, package_id, snapshot_files, spec};
 
 /// Marks the node as draining, so that no job is placed on it.
 async fn drain(cluster: &Cluster, node: &str) {
@@ -66,7 +66,7 @@ async fn nested_directories_arrive_as_they_were_sent() {
     let mut nodes = vec![cluster.node("a").await, cluster.node("b").await];
     let files: [(&str, &[u8]); 3] =
         [("a/b/c.jar", b"nested"), ("d.jar", b"top"), ("a/b/d.jar", b"same name")];
-    let (status, body) = nodes[0].put(&unit("tree"), "nodes=all", &files).await;
+    let (status, body) = nodes[0].put(&package_id("tree"), "nodes=all", &files).await;
     assert_eq!(status, 200, "{body}");
     nodes.push(cluster.node("c").await);
     let pulled = peer::client().post(nodes[2].url("/packages/tree/1.0.0/pull")).send().await.unwrap();
@@ -90,14 +90,14 @@ async fn nested_directories_arrive_as_they_were_sent() {
 }
 
 async fn until_copy_state(cluster: &Cluster, package: &PackageRef, node: &TestNode, state: CopyState) {
-    let key = CopyKey::new(&package.unit, &node.name);
+    let key = CopyKey::new(&package.id, &node.name);
     let has_state = |view: &View| view.get(&key).unwrap().filter(|copy| copy.state == state).map(drop);
-    cluster.until(&format!("{state:?} on {}", node.name), Scope::package(&package.unit), has_state).await;
+    cluster.until(&format!("{state:?} on {}", node.name), Scope::package(&package.id), has_state).await;
 }
 
 async fn copy_state(cluster: &Cluster, package: &PackageRef, node: &TestNode) -> CopyState {
-    let key = CopyKey::new(&package.unit, &node.name);
-    cluster.view(Scope::package(&package.unit)).await.get(&key).unwrap().unwrap().state
+    let key = CopyKey::new(&package.id, &node.name);
+    cluster.view(Scope::package(&package.id)).await.get(&key).unwrap().unwrap().state
 }
 
 /// Every copy of one package is corrupt. The jobs that need it wait and report why. They must not starve other jobs,
@@ -109,10 +109,10 @@ async fn other_jobs_run_while_every_copy_of_one_package_is_corrupt() {
     let (a, b) = (cluster.node_with(one_slot("a")).await, cluster.node_with(one_slot("b")).await);
     let corrupt = deploy_to(&cluster, &a, "corrupt", "nodes=all").await;
     // This package needs different content: equal files share an inode, and would share the corruption.
-    let unit = unit("good");
-    let (status, created) = a.put(&unit, "nodes=all", &[("app.jar", b"other bytes")]).await;
+    let package = package_id("good");
+    let (status, created) = a.put(&package, "nodes=all", &[("app.jar", b"other bytes")]).await;
     assert_eq!(status, 200, "{created}");
-    let good = PackageRef { unit, op: created["op"].as_str().unwrap().to_owned() };
+    let good = PackageRef { id: package, op: created["op"].as_str().unwrap().to_owned() };
     let damaged = [&a, &b].map(|node| node.work_dir.join("icp/corrupt/1.0.0/app.jar"));
     for file in &damaged {
         // Overwrite the file in place, which also corrupts the hard-linked blob that the node serves to its peers.
@@ -206,9 +206,9 @@ async fn a_corrupt_jar_fails_the_job_but_not_the_node() {
 async fn no_job_fails_because_a_node_lost_its_java_or_a_package_file() {
     let cluster = Cluster::new().await;
     let java = cluster.dir.path().join("own-java");
-    std::fs::copy(cluster.options("a").host.java, &java).unwrap();
+    std::fs::copy(cluster.options("a").config.java, &java).unwrap();
     let mut options = NodeOptions { slots: 8, ..cluster.options("a") };
-    options.host.java = java.to_string_lossy().into_owned();
+    options.config.java = java.to_string_lossy().into_owned();
     let (a, b) = (cluster.node_with(options).await, cluster.node("b").await);
     let program = deploy_to(&cluster, &a, "app", "nodes=all").await;
 
@@ -227,7 +227,7 @@ async fn no_job_fails_because_a_node_lost_its_java_or_a_package_file() {
     // After a restart the node reports that it has no `java`, so no job is placed on it.
     a.stop().await;
     let mut options = NodeOptions { slots: 8, ..cluster.options("a") };
-    options.host.java = java.to_string_lossy().into_owned();
+    options.config.java = java.to_string_lossy().into_owned();
     let a = cluster.node_with(options).await;
     let job = cluster.admit(spec(&program, fake_main::SUCCEEDS, &[])).await;
     let (_, _, record) = cluster.until_ended(&job).await;

@@ -4,10 +4,10 @@ use std::io::{Cursor, Write};
 
 use records::Scope;
 use records::history::{self, EventKind};
-use records::keys::UnitKey;
-use records::record::{JobState, PackageRef, UnitState};
+use records::keys::PackageKey;
+use records::record::{JobState, PackageRef, PackageState};
 
-use crate::common::{Cluster, NO_QUERY, deploy, fake_main, spec, unit};
+use crate::common::{Cluster, NO_QUERY, deploy, fake_main, package_id, spec};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_packages_are_on_the_class_path_and_a_removal_of_one_waits_for_the_job() {
@@ -45,22 +45,22 @@ async fn two_packages_are_on_the_class_path_and_a_removal_of_one_waits_for_the_j
     // Remove the package `other` while a second job has it on its class path.
     let job = cluster.admit(job_spec(fake_main::RUNS_UNTIL_SIGTERM)).await;
     cluster.until_running(&job).await;
-    cluster.remove(&other.unit).await;
-    let key = UnitKey::new(&other.unit);
-    let state = |view: &records::View| view.get(&key).unwrap().map(|unit| unit.state);
-    let view = cluster.view(Scope::package(&other.unit)).await;
-    assert_eq!(state(&view), Some(UnitState::Removing));
+    cluster.remove(&other.package).await;
+    let key = PackageKey::new(&other.package);
+    let state = |view: &records::View| view.get(&key).unwrap().map(|package| package.state);
+    let view = cluster.view(Scope::package(&other.package)).await;
+    assert_eq!(state(&view), Some(PackageState::Removing));
     // Create and remove another package. That proves that the node has processed the removals so far, and has kept the
     // package that the job uses.
     let extra = deploy(&cluster, &a, "extra").await;
-    cluster.remove(&extra.unit).await;
-    cluster.until_absent(&extra.unit).await;
-    assert!(a.has(&other.unit, "app.jar"));
+    cluster.remove(&extra.package).await;
+    cluster.until_absent(&extra.package).await;
+    assert!(a.has(&other.package, "app.jar"));
     assert_eq!(cluster.job(&job).await.state, JobState::Running);
     cluster.cancel(&job).await;
     cluster.until_ended(&job).await;
-    cluster.until_absent(&other.unit).await;
-    assert!(!a.has(&other.unit, "app.jar") && a.has(&lib.unit, "app.jar"));
+    cluster.until_absent(&other.package).await;
+    assert!(!a.has(&other.package, "app.jar") && a.has(&lib.id, "app.jar"));
     a.stop().await;
 }
 
@@ -72,8 +72,8 @@ async fn nested_jars_are_on_the_class_path_until_the_attempt_ends() {
     let jar = writer.finish().unwrap().into_inner();
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
-    let (_, body) = a.put(&unit("app"), NO_QUERY, &[("app.jar", &jar)]).await;
-    let program = PackageRef { unit: unit("app"), op: body["op"].as_str().unwrap().to_owned() };
+    let (_, body) = a.put(&package_id("app"), NO_QUERY, &[("app.jar", &jar)]).await;
+    let program = PackageRef { id: package_id("app"), op: body["op"].as_str().unwrap().to_owned() };
     let stop = cluster.dir.path().join("stop");
     let job =
         cluster.admit(spec(&program, fake_main::RUNS_UNTIL_FILE_EXISTS, &[stop.to_str().unwrap()])).await;
@@ -99,8 +99,8 @@ async fn the_timeline_of_a_finished_job_names_a_missing_entry_of_its_manifest() 
     let jar = writer.finish().unwrap().into_inner();
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
-    let (_, body) = a.put(&unit("app"), NO_QUERY, &[("app.jar", &jar)]).await;
-    let program = PackageRef { unit: unit("app"), op: body["op"].as_str().unwrap().to_owned() };
+    let (_, body) = a.put(&package_id("app"), NO_QUERY, &[("app.jar", &jar)]).await;
+    let program = PackageRef { id: package_id("app"), op: body["op"].as_str().unwrap().to_owned() };
     let job = cluster.admit(spec(&program, fake_main::SUCCEEDS, &[])).await;
     assert_eq!(cluster.until_final_state(&job).await, JobState::Finished);
     let events = history::timeline(&cluster.view(history::scope(&job)).await, &job).unwrap().unwrap().events;

@@ -62,7 +62,7 @@ fn echo_jar(dir: &Path) -> PathBuf {
 
 /// Runs `Echo` as a job, checks its output, and returns the arguments that it got before the run's own.
 async fn check_echo(cluster: &Cluster, options: NodeOptions, jar: &Path, engine: Engine) -> Vec<String> {
-    let is_wrapped = options.host.java.ends_with("wrapper");
+    let is_wrapped = options.config.java.ends_with("wrapper");
     let node = cluster.node_with(options).await;
     let name = format!("echo-{}", rand::random::<u32>());
     let program =
@@ -108,7 +108,7 @@ async fn a_process_gets_its_arguments_from_a_file_also_behind_a_script() {
     for java in ["java".to_owned(), wrapper.display().to_string()] {
         let cluster = Cluster::new().await;
         let mut options = cluster.options("a");
-        options.host.java = java;
+        options.config.java = java;
         assert_eq!(check_echo(&cluster, options, &jar, Engine::Process).await, Vec::<String>::new());
     }
 }
@@ -137,8 +137,8 @@ exec "${{JAVA_RUN}}" $JVM_ARGS -classpath {} {CLASS} "$@"
     testkit::sandbox::write_program(&home.path().join("bin/flink"), &script);
     let (_flink, address) = FakeFlink::start().await;
     let mut options = cluster.options("a");
-    options.host.flink_rest = vec![address];
-    options.host.flink_home = home.path().to_owned();
+    options.config.flink_rest = vec![address];
+    options.config.flink_home = home.path().to_owned();
     let before = check_echo(&cluster, options, &jar, Engine::Flink).await;
     assert!(before[0] == "run" && before.contains(&"-Ddb.url=private setting".to_owned()), "{before:?}");
 }

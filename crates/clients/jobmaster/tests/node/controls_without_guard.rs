@@ -209,8 +209,8 @@ impl Fixture {
         let with_slots = |name: &str, slots| {
             let mut options = NodeOptions { slots, guard: guard.command(), ..cluster.options(name) };
             options.lease = LEASE;
-            options.host.keep_alive = Duration::from_millis(200);
-            options.host.lease_margin = Duration::from_millis(500);
+            options.config.keep_alive = Duration::from_millis(200);
+            options.config.lease_margin = Duration::from_millis(500);
             options
         };
         // The scheduler prefers `a`, which has more slots.

@@ -56,11 +56,11 @@ async fn a_node_rebuilds_the_damaged_record_of_its_copy() {
     let cluster = Cluster::new().await;
     let node = cluster.node("a").await;
     let program = deploy(&cluster, &node, "app").await;
-    let key = CopyKey::new(&program.unit, &node.name);
+    let key = CopyKey::new(&program.id, &node.name);
     cluster.put(&key.encode(), "{".into()).await;
     // Make the node read the package's records now, instead of at its next periodic read.
-    cluster.notify(&program.unit).await;
+    cluster.notify(&program.id).await;
     let is_present = |view: &View| view.readable(&key).unwrap().filter(|row| row.state == CopyState::Present);
-    cluster.until("the rebuilt record", Scope::package(&program.unit), is_present).await;
+    cluster.until("the rebuilt record", Scope::package(&program.id), is_present).await;
     node.stop().await;
 }

@@ -17,7 +17,7 @@ use records::record::JobState;
 use records::{JobId, Scope, View, nodes};
 
 use crate::common::{
-    Cluster, NO_QUERY, TIMEOUT, TestNode, create_package, deploy, deploy_to, fake_main, spec, unit,
+    Cluster, NO_QUERY, TIMEOUT, TestNode, create_package, deploy, deploy_to, fake_main, package_id, spec,
 };
 
 /// Reruns the named test in a child process with its own mount namespace. Returns true only in that child.
@@ -48,7 +48,7 @@ fn is_full(at: &Path) -> bool {
 /// Starts a node whose work directory has a capacity of 2 MiB.
 async fn small_node(cluster: &Cluster) -> TestNode {
     let options = NodeOptions { slots: 8, ..cluster.options("a") };
-    mount_tmpfs(&options.host.work_dir, "size=2m");
+    mount_tmpfs(&options.config.work_dir, "size=2m");
     cluster.node_with(options).await
 }
 
@@ -190,7 +190,7 @@ async fn files_of_ended_jobs_are_evicted_oldest_first_and_those_of_a_running_job
     let cluster = Cluster::new().await;
     let options = NodeOptions { slots: 8, ..cluster.options("a") };
     // The node keeps a fifth of the disk free, which leaves space for five jobs of 18 MiB.
-    mount_tmpfs(&options.host.work_dir, "size=120m");
+    mount_tmpfs(&options.config.work_dir, "size=120m");
     let a = cluster.node_with(options).await;
     let program = deploy(&cluster, &a, "app").await;
     let finish_file = cluster.dir.path().join("end");
@@ -230,7 +230,7 @@ async fn files_of_a_job_that_filled_the_disk_are_evicted_before_its_exit_reaches
     let cluster = Cluster::new().await;
     let (options, store) = (cluster.options("a"), Arc::new(Faulty::new((*cluster.kv).clone(), [])));
     // The job writes 36 MiB, which leaves less than the fifth of the disk that the node keeps free.
-    mount_tmpfs(&options.host.work_dir, "size=40m");
+    mount_tmpfs(&options.config.work_dir, "size=40m");
     let a = cluster.node_with_store(store.clone(), options).await;
     let program = deploy(&cluster, &a, "app").await;
     let finish_file = cluster.dir.path().join("end");
@@ -259,7 +259,7 @@ async fn an_upload_leaves_a_fifth_of_the_disk_free_and_displaces_packages_withou
     }
     let cluster = Cluster::new().await;
     let options = cluster.options("a");
-    mount_tmpfs(&options.host.work_dir, "size=20m");
+    mount_tmpfs(&options.config.work_dir, "size=20m");
     let a = cluster.node_with(options).await;
     let (first, second) = (vec![1; 9 << 20], vec![2; 9 << 20]);
     let old = create_package(&cluster, &a, "old", NO_QUERY, &[("a", &first)]).await;
@@ -270,15 +270,15 @@ async fn an_upload_leaves_a_fifth_of_the_disk_free_and_displaces_packages_withou
         request.send().await.unwrap().status()
     };
     assert_eq!(create().await, 507);
-    cluster.until_absent(&unit("new")).await;
+    cluster.until_absent(&package_id("new")).await;
 
     let success = cluster.kv.snapshot().scan(b"/icp/").map(|kv| Op::delete(kv.key.clone())).collect();
     cluster.kv.apply_txn(&Txn { success, ..Txn::default() }).unwrap();
-    cluster.notify(&old.unit).await;
+    cluster.notify(&old.package).await;
     let orphan = a.work_dir.join("icp-store/orphans").join(&old.op);
     testkit::eventually_true(TIMEOUT, "the copy is set aside", || orphan.join("tree").exists()).await;
     assert_eq!(create().await, 202);
     assert!(!orphan.exists());
-    cluster.force_remove(&unit("new")).await;
+    cluster.force_remove(&package_id("new")).await;
     a.stop().await;
 }

@@ -82,7 +82,7 @@ async fn a_fork_bomb_at_its_limit_disturbs_nothing_else() {
     }
     let cluster = Cluster::new().await;
     let mut options = NodeOptions { slots: 8, ..cluster.options("a") };
-    options.host.limit_processes = Some(PROCESS_LIMIT);
+    options.config.limit_processes = Some(PROCESS_LIMIT);
     let node = cluster.node_with(options).await;
     let program = deploy(&cluster, &node, "app").await;
     let neighbor = cluster.admit(spec(&program, fake_main::RUNS_UNTIL_SIGTERM, &[])).await;
@@ -138,8 +138,8 @@ async fn every_process_of_an_attempt_is_in_its_cgroup_which_is_deleted_afterward
         ("subreaper", Isolation::Subreaper),
     ] {
         let mut options = NodeOptions { isolation, ..cluster.options(name) };
-        options.host.limit_processes = Some(64);
-        options.host.limit_memory = Some(ByteSize(1 << 30));
+        options.config.limit_processes = Some(64);
+        options.config.limit_memory = Some(ByteSize(1 << 30));
         let node = cluster.node_with(options).await;
         let program = deploy(&cluster, &node, name).await;
         // This program also starts a detached child.

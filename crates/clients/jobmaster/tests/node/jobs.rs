@@ -22,7 +22,7 @@ use records::{Scope, commit};
 
 use crate::common;
 use crate::common::flaky::FlakyKv;
-use crate::common::requests::{register_record, server_record};
+use crate::common::requests::{node_record, register_record};
 use crate::common::{Cluster, NO_QUERY, TIMEOUT, deploy, deploy_to, fake_main, spec, until_guard_is_gone};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -59,11 +59,11 @@ async fn a_job_runs_finishes_and_its_output_is_served() {
     assert_eq!(a.get_status(&format!("/jobs/{job}/attempts/2/stdout")).await, 404);
     assert_eq!(a.get_status(&format!("/jobs/{job}/attempts/1/passwd")).await, 404);
     // The finished job no longer pins or uses its package.
-    let view = cluster.view(Scope::package(&program.unit)).await;
-    assert_eq!(view.count(&below(PinKey::PREFIX, &program.unit)).unwrap(), 0);
+    let view = cluster.view(Scope::package(&program.id)).await;
+    assert_eq!(view.count(&below(PinKey::PREFIX, &program.id)).unwrap(), 0);
     cluster
-        .until_true("the release of the package", Scope::package(&program.unit), |view| {
-            view.count(&below(UseKey::PREFIX, &program.unit)).unwrap() == 0
+        .until_true("the release of the package", Scope::package(&program.id), |view| {
+            view.count(&below(UseKey::PREFIX, &program.id)).unwrap() == 0
         })
         .await;
     a.stop().await;
@@ -135,7 +135,7 @@ async fn a_jobs_exit_is_recorded_once_its_corrupt_record_is_repaired() {
 async fn a_node_without_java_names_java_home_and_the_package_to_install() {
     let cluster = Cluster::new().await;
     let mut options = cluster.options("a");
-    options.host.java = "/no/java/here".into();
+    options.config.java = "/no/java/here".into();
     let a = cluster.node_with(options).await;
     let program = deploy(&cluster, &a, "app").await;
     let (_, exit, record) =
@@ -240,8 +240,8 @@ async fn a_partitioned_node_kills_its_job_before_the_lease_expires_and_restarts_
     let kv = Arc::new(FlakyKv::new(cluster.kv.clone()));
     let mut options = cluster.options("a");
     options.lease = Duration::from_secs(3);
-    options.host.keep_alive = Duration::from_millis(200);
-    options.host.lease_margin = Duration::from_millis(500);
+    options.config.keep_alive = Duration::from_millis(200);
+    options.config.lease_margin = Duration::from_millis(500);
     let a = cluster.node_with_store(kv.clone(), options).await;
     let program = deploy(&cluster, &a, "app").await;
     let job = cluster.admit(spec(&program, fake_main::RUNS_UNTIL_SIGTERM, &[])).await;
@@ -288,14 +288,14 @@ async fn a_real_java_runs_the_example_and_a_damaged_jar_fails_only_its_job() {
     let hello = std::fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../examples/hello.jar")).unwrap();
     let cluster = Cluster::new().await;
     let mut options = cluster.options("a");
-    options.host.java = find_program("java").unwrap().to_string_lossy().into_owned();
+    options.config.java = find_program("java").unwrap().to_string_lossy().into_owned();
     let a = cluster.node_with(options).await;
-    let unit = common::unit("hello");
+    let package = common::package_id("hello");
     let (status, body) =
-        a.put(&unit, NO_QUERY, &[("app.jar", &hello), ("bad.jar", &hello[..hello.len() / 2])]).await;
+        a.put(&package, NO_QUERY, &[("app.jar", &hello), ("bad.jar", &hello[..hello.len() / 2])]).await;
     assert_eq!(status, 200, "{body}");
     let op = body["op"].as_str().unwrap().to_owned();
-    let program = PackageRef { unit, op };
+    let program = PackageRef { id: package, op };
     // The entry class comes from the JAR's manifest.
     let mut valid = spec(&program, "", &[]);
     valid.entry_class = None;
@@ -325,19 +325,20 @@ async fn a_restarted_node_reports_its_jobs_exit_and_reclaims_its_name_immediatel
     // Write the records of the earlier process: it registered, claimed the job, reported its copy of the package,
     // began to use that copy, and started an attempt.
     let lease = cluster.kv.grant(Duration::from_secs(15)).id;
-    let node = NodeRecord { slots: 4, ..server_record("the-boot-before", Some("127.0.0.1:1".into())) };
+    let node = NodeRecord { slots: 4, ..node_record("the-boot-before", Some("127.0.0.1:1".into())) };
     let me = register_record(&*cluster.kv, "a", node, lease).await.unwrap();
     let job = cluster.admit(spec(&program, fake_main::SUCCEEDS, &[])).await;
     cluster.until_job(&job, "the placement", |job| job.placed.is_some()).await;
     let claimed = commit(&*cluster.kv, &Scope::jobs(), |view| claim(view, &job, &me, lease)).await.unwrap();
     let epoch = claimed.result;
-    let unit = program.unit.clone();
-    let report = CopyReport { unit: unit.clone(), op: program.op.clone(), me: me.clone(), for_job: None };
-    let scope = Scope::package(&unit);
+    let package = program.id.clone();
+    let report =
+        CopyReport { package: package.clone(), op: program.op.clone(), me: me.clone(), for_job: None };
+    let scope = Scope::package(&package);
     let copy_bytes = 1;
     commit(&*cluster.kv, &scope, |view| present(view, &report, copy_bytes)).await.unwrap();
     let begin = BeginUse {
-        unit,
+        package,
         op: program.op.clone(),
         me: me.clone(),
         lease,
@@ -407,7 +408,7 @@ async fn a_second_node_cannot_use_the_same_work_directory() {
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
     let mut options = cluster.options("other");
-    options.host.work_dir = a.work_dir.clone();
+    options.config.work_dir = a.work_dir.clone();
     let kv: std::sync::Arc<dyn kv_client::Kv> = cluster.kv.clone();
     let result = jobmaster::Node::start(kv, options, server_runtime::Shutdown::new()).await;
     let text = result.err().expect("the second node fails to start").to_string();

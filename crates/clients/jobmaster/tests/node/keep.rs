@@ -24,8 +24,8 @@ const LEASE: Duration = Duration::from_millis(1500);
 
 fn options_with_slots(cluster: &Cluster, name: &str, slots: u32) -> NodeOptions {
     let mut options = NodeOptions { slots, lease: LEASE, ..cluster.options(name) };
-    options.host.keep_alive = Duration::from_millis(300);
-    options.host.lease_margin = Duration::from_millis(300);
+    options.config.keep_alive = Duration::from_millis(300);
+    options.config.lease_margin = Duration::from_millis(300);
     options
 }
 

@@ -18,7 +18,7 @@ pub(crate) fn configured(mut spec: JobSpec, pairs: &[(&str, &str)]) -> JobSpec {
 /// Returns the options of a node that runs a real JVM.
 pub(crate) fn java_options(cluster: &Cluster) -> NodeOptions {
     let mut options = cluster.options("jvm");
-    options.host.java = "java".into();
+    options.config.java = "java".into();
     options
 }
 
@@ -108,7 +108,7 @@ async fn the_users_heap_size_wins_and_a_full_heap_fails_the_job() {
     }
     let cluster = Cluster::new().await;
     let mut options = java_options(&cluster);
-    options.host.limit_memory = Some(ByteSize(512 << 20));
+    options.config.limit_memory = Some(ByteSize(512 << 20));
     let node = cluster.node_with(options).await;
     let jar = fs::read(dir.path().join("heap.jar")).unwrap();
     let program = create_package(&cluster, &node, "heap", NO_QUERY, &[("app.jar", &jar)]).await;

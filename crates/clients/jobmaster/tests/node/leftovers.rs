@@ -8,7 +8,7 @@ use package_files::peer;
 use serde_json::{Value, json};
 use testkit::eventually_async;
 
-use crate::common::{Cluster, TIMEOUT, TestNode, deploy, deploy_to, unit};
+use crate::common::{Cluster, TIMEOUT, TestNode, deploy, deploy_to, package_id};
 
 /// Creates the directory that operation `op` would leave in `parent`, which is `staging` or `trash`.
 fn leave_directory(node: &TestNode, parent: &str, op: &str) -> PathBuf {
@@ -78,8 +78,8 @@ async fn unused_files_are_collected_without_a_restart() {
     std::fs::write(&foreign_file, "not a blob").unwrap();
 
     // Removing a package that node `a` coordinated triggers a collection there.
-    cluster.remove(&removed.unit).await;
-    cluster.until_absent(&removed.unit).await;
+    cluster.remove(&removed.package).await;
+    cluster.until_absent(&removed.package).await;
     until_gone(&[&staged, &trashed, &unreferenced_blob]).await;
     eventually_async(TIMEOUT, "the collection is counted", || async {
         let counts = gc_counters(&a).await;
@@ -89,7 +89,7 @@ async fn unused_files_are_collected_without_a_restart() {
     .await;
     assert!(of_ready_package.exists() && unmarked.exists() && foreign_file.exists());
     // "not read" is the content of `app.jar`.
-    assert!(a.has(&kept.unit, "app.jar") && blob_path(&a, b"not read").exists());
+    assert!(a.has(&kept.package, "app.jar") && blob_path(&a, b"not read").exists());
     let upload = a.work_dir.join("icp-store/staging").join(slow_op);
     assert!(upload.exists() && blob_path(&a, b"sent").exists(), "the upload in progress was collected");
 
@@ -97,11 +97,11 @@ async fn unused_files_are_collected_without_a_restart() {
     let put = format!("/packages/slow/1.0.0/files/{}?op={slow_op}&offset=0", Digest::of(b"not yet"));
     assert_eq!(peer::client().put(a.url(&put)).body("not yet").send().await.unwrap().status(), 200);
     let ready = |view: &records::View| {
-        let found = view.get(&records::keys::UnitKey::new(&unit("slow"))).unwrap();
-        found.is_some_and(|found| found.state == records::record::UnitState::Ready)
+        let found = view.get(&records::keys::PackageKey::new(&package_id("slow"))).unwrap();
+        found.is_some_and(|found| found.state == records::record::PackageState::Ready)
     };
-    cluster.until_true("the upload to complete", records::Scope::package(&unit("slow")), ready).await;
-    assert!(a.has(&unit("slow"), "a") && a.has(&unit("slow"), "b"));
+    cluster.until_true("the upload to complete", records::Scope::package(&package_id("slow")), ready).await;
+    assert!(a.has(&package_id("slow"), "a") && a.has(&package_id("slow"), "b"));
     a.stop().await;
     b.stop().await;
 }

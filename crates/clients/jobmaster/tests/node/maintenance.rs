@@ -7,15 +7,15 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use kv_client::Stored;
 use package_files::peer;
-use records::keys::{CopyKey, PinKey, UnitKey};
+use records::keys::{CopyKey, PackageKey, PinKey};
 use records::ownership::Actor;
 use records::packages::{CopyReport, cancel_removal, dead_copy, present};
-use records::record::{Copy, CopyState, JobState, PackageRef, Pin, Unit, UnitState};
-use records::{JobId, Scope, TxnBuilder, UnitId, View, commit};
+use records::record::{Copy, CopyState, JobState, Package, PackageRef, PackageState, Pin};
+use records::{JobId, PackageId, Scope, TxnBuilder, View, commit};
 use serde_json::{Value, json};
 
-use crate::common::requests::{register_record, server_record};
-use crate::common::{Cluster, TIMEOUT, TestNode, deploy, deploy_to, fake_main, spec, unit};
+use crate::common::requests::{node_record, register_record};
+use crate::common::{Cluster, TIMEOUT, TestNode, deploy, deploy_to, fake_main, package_id, spec};
 
 /// The values of the `repair` argument of [`verify`].
 const REPAIR: bool = true;
@@ -29,7 +29,7 @@ async fn post(node: &TestNode, path: &str) -> (u16, Value) {
 
 /// Makes the node check its copy against the manifest, and returns the report. Its `rows` list the damaged files.
 async fn verify(node: &TestNode, package: &PackageRef, repair: bool) -> Value {
-    let UnitId { name, version } = &package.unit;
+    let PackageId { name, version } = &package.id;
     let path = format!("/packages/{name}/{version}/verify?op={}&repair={repair}", package.op);
     let (status, body) = post(node, &path).await;
     assert_eq!(status, 200, "{body}");
@@ -54,7 +54,7 @@ fn flip_bit(node: &TestNode, path: &str) {
 }
 
 fn copy_record(view: &View, package: &PackageRef, node: &TestNode) -> Option<Stored<Copy>> {
-    view.get(&CopyKey::new(&package.unit, &node.name)).unwrap()
+    view.get(&CopyKey::new(&package.id, &node.name)).unwrap()
 }
 
 /// Waits until the node's current incarnation has reported its copy in `state`, and returns that record.
@@ -67,7 +67,7 @@ async fn until_copy_state(
     let incarnation = node.node.session().borrow().as_ref().unwrap().me.incarnation;
     let is_expected = |copy: &Stored<Copy>| copy.state == state && copy.incarnation == incarnation;
     cluster
-        .until(&format!("{state:?} on {}", node.name), Scope::package(&package.unit), |view| {
+        .until(&format!("{state:?} on {}", node.name), Scope::package(&package.id), |view| {
             copy_record(view, package, node).filter(is_expected)
         })
         .await
@@ -141,7 +141,7 @@ async fn missing_and_extra_files_are_detected_and_repaired() {
     assert_eq!(found["rows"][0]["file"], "*");
     assert_eq!(found["rows"][0]["state"], "MISSING");
     until_copy_state(&cluster, &program, &b, CopyState::Present).await;
-    assert!(b.has(&program.unit, "lib/dep.jar") && a.has(&program.unit, "lib/dep.jar"));
+    assert!(b.has(&program.id, "lib/dep.jar") && a.has(&program.id, "lib/dep.jar"));
 }
 
 /// The package's only copy is corrupt. The node must not repair the copy from its own corrupt blob, report it as
@@ -183,9 +183,9 @@ async fn a_copy_whose_record_was_deleted_is_verified_before_it_becomes_present()
     let program = deploy(&cluster, &a, "app").await;
     b.stop().await;
     flip_bit(&b, "lib/dep.jar");
-    let scope = Scope::package(&program.unit);
+    let scope = Scope::package(&program.id);
     // Delete the record of the copy, as a dispatcher does for a dead node.
-    commit(&*cluster.kv, &scope, |view| dead_copy(view, &program.unit, "b")).await.unwrap();
+    commit(&*cluster.kv, &scope, |view| dead_copy(view, &program.id, "b")).await.unwrap();
     let b = cluster.node("b").await;
     until_copy_state(&cluster, &program, &b, CopyState::Present).await;
     // The file has its original content again.
@@ -237,7 +237,7 @@ async fn a_damaged_copy_is_replaced_only_when_no_job_uses_it() {
 
     // A submission that needs this copy fails at once, so that its dispatcher has time to store a new package.
     let files: [(&str, &[u8]); 2] = [("app.jar", b"not read"), ("lib/dep.jar", b"dep")];
-    let resend = tokio::time::timeout(Duration::from_secs(20), other.put(&program.unit, "copies=2", &files));
+    let resend = tokio::time::timeout(Duration::from_secs(20), other.put(&program.id, "copies=2", &files));
     let (status, body) = resend.await.expect("the node waits for the job to end");
     assert!(status != 200 && body.to_string().contains("is damaged"), "{status} {body}");
 
@@ -253,7 +253,7 @@ async fn draining_copies_become_present_by_themselves_when_a_removal_is_taken_ba
     let cluster = Cluster::new().await;
     let (a, b) = (cluster.node("a").await, cluster.node("b").await);
     let program = deploy(&cluster, &a, "app").await;
-    let (key, scope) = (UnitKey::new(&program.unit), Scope::package(&program.unit));
+    let (key, scope) = (PackageKey::new(&program.id), Scope::package(&program.id));
     // Release 0.6.0 has started the removal under the pin of a deployment.
     let pin = Pin {
         op: program.op.clone(),
@@ -262,8 +262,8 @@ async fn draining_copies_become_present_by_themselves_when_a_removal_is_taken_ba
         extra: Default::default(),
     };
     let start_removal = |view: &View| {
-        let record = Unit { state: UnitState::Removing, ..view.get(&key)?.unwrap().value };
-        let txn = TxnBuilder::new().put(&PinKey::new(&program.unit, &JobId::from_random(7)), &pin);
+        let record = Package { state: PackageState::Removing, ..view.get(&key)?.unwrap().value };
+        let txn = TxnBuilder::new().put(&PinKey::new(&program.id, &JobId::from_random(7)), &pin);
         Ok(txn.put(&key, &record).returning(()))
     };
     b.stop().await;
@@ -273,7 +273,7 @@ async fn draining_copies_become_present_by_themselves_when_a_removal_is_taken_ba
     for node in [&a, &b] {
         until_copy_state(&cluster, &program, node, CopyState::Draining).await;
     }
-    let take_back = |view: &View| cancel_removal(view, &program.unit, &program.op, &Actor::ANONYMOUS);
+    let take_back = |view: &View| cancel_removal(view, &program.id, &program.op, &Actor::ANONYMOUS);
     commit(&*cluster.kv, &scope, take_back).await.unwrap();
     for node in [&a, &b] {
         until_copy_state(&cluster, &program, node, CopyState::Present).await;
@@ -297,7 +297,7 @@ async fn twenty_concurrent_pulls_share_one_transfer() {
     }
     let (_, metrics) = b.get("/metrics").await;
     assert!(metrics.contains("metastore_icp_fetches_total{end=\"ok\"} 1\n"), "{metrics}");
-    assert!(b.has(&program.unit, "lib/dep.jar"));
+    assert!(b.has(&program.id, "lib/dep.jar"));
     until_copy_state(&cluster, &program, &b, CopyState::Present).await;
     // A pull succeeds on a node that already has the package.
     let (status, _) = post(&a, "/packages/app/1.0.0/pull").await;
@@ -332,8 +332,8 @@ async fn invalid_pull_and_verify_requests_are_rejected_with_a_reason() {
         assert_eq!((found, body["reason"].as_str()), (status, Some(reason)), "{path}: {body}");
         assert!(!body["errors"][0].as_str().unwrap().is_empty());
     }
-    cluster.remove(&program.unit).await;
-    cluster.until_absent(&program.unit).await;
+    cluster.remove(&program.id).await;
+    cluster.until_absent(&program.id).await;
     let (status, _) = post(&a, "/packages/app/1.0.0/pull").await;
     assert_eq!(status, 404);
 }
@@ -342,10 +342,10 @@ async fn invalid_pull_and_verify_requests_are_rejected_with_a_reason() {
 async fn unresponsive_holder(cluster: &Cluster, package: &PackageRef) -> std::net::TcpListener {
     let silent = std::net::TcpListener::bind(testkit::own_port()).unwrap();
     let lease = cluster.kv.grant(Duration::from_secs(3600)).id;
-    let node = server_record("ghost", Some(silent.local_addr().unwrap().to_string()));
+    let node = node_record("ghost", Some(silent.local_addr().unwrap().to_string()));
     let me = register_record(&*cluster.kv, "ghost", node, lease).await.unwrap();
-    let report = CopyReport { unit: package.unit.clone(), op: package.op.clone(), me, for_job: None };
-    let scope = Scope::package(&package.unit);
+    let report = CopyReport { package: package.id.clone(), op: package.op.clone(), me, for_job: None };
+    let scope = Scope::package(&package.id);
     let copy_bytes = 11;
     commit(&*cluster.kv, &scope, |view| present(view, &report, copy_bytes)).await.unwrap();
     silent
@@ -367,7 +367,7 @@ async fn a_pull_fails_without_a_source_on_a_timeout_and_during_a_removal() {
     assert_eq!((status, body["reason"].as_str()), (504, Some("TIMEOUT")), "{body}");
 
     // The unresponsive node never deletes its copy, so the removal stays in progress.
-    cluster.remove(&unit("app")).await;
+    cluster.remove(&package_id("app")).await;
     let (status, body) = post(&b, "/packages/app/1.0.0/pull").await;
     assert_eq!((status, body["reason"].as_str()), (409, Some("UNIT_NOT_READY")), "{body}");
     assert!(tokio::time::timeout(TIMEOUT, b.stop()).await.is_ok());

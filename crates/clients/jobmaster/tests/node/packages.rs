@@ -5,20 +5,20 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
 use records::Scope;
-use records::keys::{CopyKey, UnitKey};
+use records::keys::{CopyKey, PackageKey};
 use records::packages::dead_copy;
-use records::record::{CopyState, JobState, UnitState};
+use records::record::{CopyState, JobState, PackageState};
 use serde_json::Value;
 use server_runtime::ByteSize;
 
 use crate::common::flaky::{FlakyKv, PackageFault};
-use crate::common::{Cluster, NO_QUERY, TIMEOUT, deploy, deploy_to, fake_main, spec, unit};
+use crate::common::{Cluster, NO_QUERY, TIMEOUT, deploy, deploy_to, fake_main, package_id, spec};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_create_ends_ready_and_present_on_both_nodes_with_the_same_tree() {
     let cluster = Cluster::new().await;
     let (a, b) = (cluster.node("a").await, cluster.node("b").await);
-    let app = unit("app");
+    let app = package_id("app");
     let files: [(&str, &[u8]); 3] = [("a/b/c.jar", &[7; 100_000]), ("d.jar", b"d"), ("empty", b"")];
     let (status, body) = a.put(&app, "nodes=all", &files).await;
     assert_eq!((status, body["status"].as_str()), (200, Some("READY")), "{body}");
@@ -54,9 +54,9 @@ async fn a_node_without_disk_space_fails_the_create_which_is_rolled_back() {
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
     let mut full = cluster.options("full");
-    full.host.min_free = ByteSize(u64::MAX);
+    full.config.min_free = ByteSize(u64::MAX);
     let full = cluster.node_with(full).await;
-    let app = unit("app");
+    let app = package_id("app");
     let (status, body) = a.put(&app, "nodes=all", &[("d.jar", b"d")]).await;
     assert_eq!((status, body["reason"].as_str()), (507, Some("ENOSPC")), "{body}");
     let text = body["errors"][0].as_str().unwrap();
@@ -77,7 +77,7 @@ async fn a_node_without_disk_space_fails_the_create_which_is_rolled_back() {
 async fn invalid_uploads_are_rejected_and_leave_nothing() {
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
-    let app = unit("app");
+    let app = package_id("app");
     // The paths leave the package, differ only in case, or are equal.
     for (files, expected_error) in [
         (&[("../x", &b"1"[..])][..], ".."),
@@ -105,7 +105,7 @@ async fn invalid_uploads_are_rejected_and_leave_nothing() {
 async fn a_create_is_rolled_back_when_its_client_disconnects() {
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
-    let app = unit("app");
+    let app = package_id("app");
     // Send only the start of a multipart upload that announces 100,000 bytes.
     let partial_body = b"--x\r\nContent-Disposition: form-data; name=\"f\"; filename=\"a.jar\"\r\n\r\nhalf";
     let mut socket = tokio::net::TcpStream::connect(a.node.address()).await.unwrap();
@@ -113,10 +113,10 @@ async fn a_create_is_rolled_back_when_its_client_disconnects() {
                    multipart/form-data; boundary=x\r\n\r\n";
     tokio::io::AsyncWriteExt::write_all(&mut socket, request.as_bytes()).await.unwrap();
     tokio::io::AsyncWriteExt::write_all(&mut socket, partial_body).await.unwrap();
-    let key = UnitKey::new(&app);
+    let key = PackageKey::new(&app);
     cluster
         .until("CREATING", Scope::package(&app), |view| {
-            view.get(&key).unwrap().filter(|unit| unit.state == UnitState::Creating)
+            view.get(&key).unwrap().filter(|package| package.state == PackageState::Creating)
         })
         .await;
     drop(socket);
@@ -153,21 +153,21 @@ async fn a_safe_removal_waits_for_the_running_job() {
     let job = cluster.admit(spec(&program, fake_main::RUNS_UNTIL_SIGTERM, &[])).await;
     let running = cluster.until_running(&job).await;
     let owner = running.attempts.last().unwrap().owner.node.clone();
-    cluster.remove(&program.unit).await;
-    let row = CopyKey::new(&program.unit, &owner);
+    cluster.remove(&program.id).await;
+    let row = CopyKey::new(&program.id, &owner);
     cluster
-        .until("DRAINING", Scope::package(&program.unit), |view| {
+        .until("DRAINING", Scope::package(&program.id), |view| {
             view.get(&row).unwrap().filter(|row| row.state == CopyState::Draining && row.uses == 1)
         })
         .await;
     let node = if owner == "a" { &a } else { &b };
-    assert!(node.has(&program.unit, "app.jar"), "the files of a running job were deleted");
+    assert!(node.has(&program.id, "app.jar"), "the files of a running job were deleted");
     assert_eq!(cluster.job(&job).await.state, JobState::Running);
     // The removal completes once the job has ended.
     cluster.cancel(&job).await;
     assert_eq!(cluster.until_final_state(&job).await, JobState::Canceled);
-    cluster.until_absent(&program.unit).await;
-    assert!(!a.has(&program.unit, "app.jar") && !b.has(&program.unit, "app.jar"));
+    cluster.until_absent(&program.id).await;
+    assert!(!a.has(&program.id, "app.jar") && !b.has(&program.id, "app.jar"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -177,11 +177,11 @@ async fn a_forced_removal_fails_the_running_job_and_deletes_the_files() {
     let program = deploy(&cluster, &a, "app").await;
     let job = cluster.admit(spec(&program, fake_main::IGNORES_SIGTERM, &[])).await;
     cluster.until_running(&job).await;
-    cluster.force_remove(&program.unit).await;
+    cluster.force_remove(&program.id).await;
     let (state, exit, _) = cluster.until_ended(&job).await;
     assert_eq!((state, exit.class.as_deref()), (JobState::Failed, Some("PACKAGE_REMOVED")), "{exit:?}");
-    cluster.until_absent(&program.unit).await;
-    assert!(!a.has(&program.unit, "app.jar"));
+    cluster.until_absent(&program.id).await;
+    assert!(!a.has(&program.id, "app.jar"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -191,22 +191,22 @@ async fn a_restarted_node_deletes_removed_packages_and_keeps_unregistered_files(
     let program = deploy(&cluster, &a, "app").await;
     a.stop().await;
     // While the node is down, the package is removed and the record of the node's copy is deleted.
-    cluster.force_remove(&program.unit).await;
-    let row = CopyKey::new(&program.unit, &"a".to_owned());
-    records::commit(&*cluster.kv, &Scope::package(&program.unit), |view| {
-        records::packages::dead_copy(view, &program.unit, &row.node)
+    cluster.force_remove(&program.id).await;
+    let row = CopyKey::new(&program.id, &"a".to_owned());
+    records::commit(&*cluster.kv, &Scope::package(&program.id), |view| {
+        records::packages::dead_copy(view, &program.id, &row.node)
     })
     .await
     .unwrap();
-    cluster.until_absent(&program.unit).await;
+    cluster.until_absent(&program.id).await;
     let unregistered = a.work_dir.join("icp/by-hand/1.0.0");
     std::fs::create_dir_all(&unregistered).unwrap();
     std::fs::write(unregistered.join("x.jar"), "x").unwrap();
-    assert!(a.has(&program.unit, "app.jar"));
+    assert!(a.has(&program.id, "app.jar"));
 
     let restarted = cluster.node("a").await;
     testkit::eventually_true(TIMEOUT, "the removed package is deleted", || {
-        !restarted.has(&program.unit, "app.jar")
+        !restarted.has(&program.id, "app.jar")
     })
     .await;
     assert!(!restarted.work_dir.join("icp-store/orphans").exists(), "a removed package is not kept");
@@ -222,7 +222,7 @@ async fn a_node_rolls_back_a_create_whose_reservation_got_no_response() {
     let cluster = Cluster::new().await;
     let store = Arc::new(FlakyKv::new(cluster.kv.clone()));
     let a = cluster.node_with_store(store.clone(), cluster.options("a")).await;
-    let app = unit("app");
+    let app = package_id("app");
     for package_fault in [PackageFault::ResponseLost, PackageFault::RequestDelayed] {
         *store.package_fault.lock() = package_fault;
         let (status, body) = a.put(&app, "nodes=all", &[("d.jar", b"d")]).await;
@@ -245,17 +245,17 @@ async fn a_failed_rollback_completes_when_the_store_accepts_writes_again() {
     let store = Arc::new(FlakyKv::new(cluster.kv.clone()));
     let a = cluster.node_with_store(store.clone(), cluster.options("a")).await;
     let mut full = cluster.options("full");
-    full.host.min_free = ByteSize(u64::MAX);
+    full.config.min_free = ByteSize(u64::MAX);
     let _full = cluster.node_with(full).await;
-    let (app, key) = (unit("app"), UnitKey::new(&unit("app")));
+    let (app, key) = (package_id("app"), PackageKey::new(&package_id("app")));
     let files: [(&str, &[u8]); 1] = [("d.jar", b"d")];
     *store.package_fault.lock() = PackageFault::FailRollback;
     let (status, body) = a.put(&app, "nodes=all", &files).await;
     assert_eq!(status, 507, "{body}");
     let left = cluster.view(Scope::package(&app)).await.get(&key).unwrap();
     assert_eq!(
-        left.map(|unit| unit.state),
-        Some(UnitState::Creating),
+        left.map(|package| package.state),
+        Some(PackageState::Creating),
         "the injected fault did not block the rollback"
     );
     *store.package_fault.lock() = PackageFault::Off;
@@ -270,7 +270,7 @@ async fn a_copy_on_a_dead_node_is_replicated_to_another_node() {
     for name in ["n1", "n2", "n3"] {
         nodes.push(cluster.node(name).await);
     }
-    let app = unit("app");
+    let app = package_id("app");
     let (status, body) = nodes[0].put(&app, "copies=2", &[("d.jar", b"d")]).await;
     assert_eq!(status, 200, "{body}");
     let (holders, spare): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.has(&app, "d.jar"));
@@ -313,8 +313,8 @@ async fn a_package_with_unreadable_records_does_not_block_other_packages() {
     let (copy_key, package_key) = ("/icp/node/app/1.0.0/b", "/icp/unit/lib/1.0.0");
     cluster.put(copy_key, r#"{"v":99}"#.into()).await;
     cluster.put(package_key, r#"{"v":99}"#.into()).await;
-    cluster.notify(&unit("app")).await;
-    cluster.notify(&unit("lib")).await;
+    cluster.notify(&package_id("app")).await;
+    cluster.notify(&package_id("lib")).await;
     // The package agent is the task that reconciles a node's copies with the store.
     let agent_status = async || {
         let (_, text) = b.get("/reconcilers").await;
@@ -337,7 +337,7 @@ async fn a_package_with_unreadable_records_does_not_block_other_packages() {
     let status = status.await.expect("the agent reports the skipped package");
     assert!(status["left-aside"][package_key].as_str().unwrap().contains("version 99"), "{status}");
     assert!(status["rounds"].as_u64().unwrap() < 200, "the agent is in a busy loop: {status}");
-    assert!(b.has(&unit("lib"), "app.jar"), "a package with an unreadable record must not be deleted");
+    assert!(b.has(&package_id("lib"), "app.jar"), "a package with an unreadable record must not be deleted");
     a.stop().await;
     b.stop().await;
 }

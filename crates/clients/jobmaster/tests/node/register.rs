@@ -12,16 +12,16 @@ use std::sync::atomic::Ordering;
 
 use kv_client::TypedKey;
 use package_files::peer;
-use records::keys::{CopyKey, NodeKey, UnitKey, below};
+use records::keys::{CopyKey, NodeKey, PackageKey, below};
 use records::packages::{coordinator_lost, dead_copy, ready, take_over};
-use records::record::{CopyState, JobState, NodeRef, PackageRef, UnitState};
+use records::record::{CopyState, JobState, NodeRef, PackageRef, PackageState};
 use records::{Scope, View, commit};
 use serde_json::Value;
 use testkit::eventually_true;
 
 use crate::common::flaky::{FlakyKv, PackageFault};
 use crate::common::{
-    Cluster, FileSnapshot, NO_QUERY, TIMEOUT, TestNode, fake_main, snapshot_files, spec, unit,
+    Cluster, FileSnapshot, NO_QUERY, TIMEOUT, TestNode, fake_main, package_id, snapshot_files, spec,
 };
 
 const FILES: [(&str, &str); 2] = [("app.jar", "not read"), ("lib/dep.jar", "dep")];
@@ -66,15 +66,15 @@ fn rows(body: &Value) -> Vec<(&str, &str, &str)> {
     rows.iter().map(|row| (cell(row, "node"), cell(row, "file"), cell(row, "state"))).collect()
 }
 
-async fn package_record(cluster: &Cluster) -> Option<records::record::Unit> {
-    let app = unit("app");
+async fn package_record(cluster: &Cluster) -> Option<records::record::Package> {
+    let app = package_id("app");
     let view = cluster.view(Scope::package(&app)).await;
-    view.get(&UnitKey::new(&app)).unwrap().map(|unit| unit.value)
+    view.get(&PackageKey::new(&app)).unwrap().map(|package| package.value)
 }
 
 /// Asserts that the store has no record of the package, and that each node's files are unchanged.
 async fn assert_untouched(cluster: &Cluster, nodes: &[(&TestNode, &FileSnapshot)]) {
-    cluster.until_absent(&unit("app")).await;
+    cluster.until_absent(&package_id("app")).await;
     let all = cluster.kv.snapshot();
     // Change notices outlive their package, so they do not count.
     let left = all.scan(b"/icp/").filter(|kv| records::packages::noticed_package(kv).is_none());
@@ -109,7 +109,7 @@ async fn equal_files_on_three_nodes_become_a_package_that_runs_and_can_be_remove
 
     // Jobs run from the package, and a node that joins later fetches it from its peers.
     let op = package_record(&cluster).await.unwrap().op;
-    let program = PackageRef { unit: unit("app"), op };
+    let program = PackageRef { id: package_id("app"), op };
     let mut options = cluster.options("late");
     // The scheduler places the jobs on this node, because it has the most free slots.
     options.slots = 40;
@@ -124,8 +124,8 @@ async fn equal_files_on_three_nodes_become_a_package_that_runs_and_can_be_remove
     }
     assert_eq!(fs::read_to_string(root(&late).join("lib/dep.jar")).unwrap(), "dep");
 
-    cluster.remove(&unit("app")).await;
-    cluster.until_absent(&unit("app")).await;
+    cluster.remove(&package_id("app")).await;
+    cluster.until_absent(&package_id("app")).await;
     for node in nodes.iter().chain([&late]) {
         assert!(!root(node).exists(), "{}", node.name);
         eventually_true(TIMEOUT, "an empty trash", || {
@@ -157,8 +157,8 @@ async fn a_one_byte_difference_fails_the_register_and_the_error_names_the_node_a
     let digest = body["digest"].as_str().unwrap().to_owned();
     assert!(is_read_only(&root(&nodes[0])) && !is_read_only(&root(&nodes[1])));
     assert_eq!(snapshot_files(&root(&nodes[1])), before[1]);
-    cluster.remove(&unit("app")).await;
-    cluster.until_absent(&unit("app")).await;
+    cluster.remove(&package_id("app")).await;
+    cluster.until_absent(&package_id("app")).await;
     assert_eq!(snapshot_files(&root(&nodes[1])), before[1]);
     assert!(!root(&nodes[0]).exists());
 
@@ -184,7 +184,7 @@ async fn missing_or_unusable_files_are_reported_by_node_and_file() {
     let (status, body) = register(&a, NO_QUERY).await;
     assert_eq!((status, body["reason"].as_str()), (404, Some("CONTENT_MISSING")), "{body}");
     assert_eq!(rows(&body), [("a", "*", "MISSING"), ("b", "*", "EMPTY")]);
-    cluster.until_absent(&unit("app")).await;
+    cluster.until_absent(&package_id("app")).await;
     assert!(root(&b).join("lib").is_dir() && !root(&a).exists());
 
     write_files(&root(&a), &FILES);
@@ -199,7 +199,7 @@ async fn missing_or_unusable_files_are_reported_by_node_and_file() {
         assert_eq!((status, body["reason"].as_str()), (409, Some("UNUSABLE")), "{body}");
         assert_eq!(rows(&body), [row]);
         assert!(body["errors"][0].as_str().unwrap().starts_with("node b: "), "{body}");
-        cluster.until_absent(&unit("app")).await;
+        cluster.until_absent(&package_id("app")).await;
         assert_eq!([snapshot_files(&root(&a)), snapshot_files(&root(&b))], before);
     }
     // Invalid queries are rejected.
@@ -226,18 +226,18 @@ async fn a_register_from_an_allowed_directory_copies_the_files_and_keeps_the_ori
     let (status, body) = register(&restricted, &from).await;
     assert_eq!((status, body["reason"].as_str()), (400, Some("NOT_ALLOWED")), "{body}");
     assert!(body["errors"][0].as_str().unwrap().contains("icp.register-from"), "{body}");
-    cluster.until_absent(&unit("app")).await;
+    cluster.until_absent(&package_id("app")).await;
 
     let allowing_libs = |name: &str| {
         let mut options = cluster.options(name);
-        options.host.register_from = vec![libs.display().to_string()];
+        options.config.register_from = vec![libs.display().to_string()];
         options
     };
     let (a, b) = (cluster.node_with(allowing_libs("a")).await, cluster.node_with(allowing_libs("b")).await);
     // The register fails while `restricted` is a target. It succeeds on `a` and `b`, even through `restricted`.
     let (status, body) = register(&a, &from).await;
     assert_eq!((status, rows(&body)), (409, vec![("restricted", "*", "NOT_ALLOWED")]), "{body}");
-    cluster.until_absent(&unit("app")).await;
+    cluster.until_absent(&package_id("app")).await;
     let on_a_and_b = format!("nodes=a,b&{from}");
     let (status, body) = register(&restricted, &on_a_and_b).await;
     assert_eq!((status, body["status"].as_str()), (200, Some("READY")), "{body}");
@@ -250,8 +250,8 @@ async fn a_register_from_an_allowed_directory_copies_the_files_and_keeps_the_ori
     let (status, body) = register(&a, &on_a_and_b).await;
     assert_eq!((status, body["reason"].as_str()), (409, Some("EXISTS")), "{body}");
     assert_eq!(fs::read_to_string(root(&b).join("app.jar")).unwrap(), "not read");
-    cluster.force_remove(&unit("app")).await;
-    cluster.until_absent(&unit("app")).await;
+    cluster.force_remove(&package_id("app")).await;
+    cluster.until_absent(&package_id("app")).await;
     assert!(!root(&a).exists() && libs.join("app/lib/dep.jar").exists());
 }
 
@@ -280,13 +280,13 @@ async fn stalled_register() -> StalledRegister {
     let url = a.url("/packages/app/1.0.0/register?timeout_ms=600000");
     tokio::spawn(async move { peer::client().post(url).send().await });
     let both_adopted = |view: &View| {
-        let rows = view.under::<CopyKey>(&below(CopyKey::PREFIX, &unit("app"))).unwrap();
+        let rows = view.under::<CopyKey>(&below(CopyKey::PREFIX, &package_id("app"))).unwrap();
         let adopted = rows.iter().filter(|(_, row)| row.state == CopyState::Present && row.digest.is_some());
         adopted.count() == 2
     };
-    cluster.until_true("both PRESENT", Scope::package(&unit("app")), both_adopted).await;
+    cluster.until_true("both PRESENT", Scope::package(&package_id("app")), both_adopted).await;
     assert!(is_read_only(&root(&a)) && is_read_only(&root(&b)));
-    assert_eq!(package_record(&cluster).await.unwrap().state, UnitState::Creating);
+    assert_eq!(package_record(&cluster).await.unwrap().state, PackageState::Creating);
     StalledRegister { cluster, store_of_a, store_of_b, a, b, before }
 }
 
@@ -304,7 +304,7 @@ async fn a_rollback_after_the_coordinators_death_restores_the_adopted_files() {
     let op = package_record(&cluster).await.unwrap().op;
     disconnect(&cluster, &store_of_a, "a").await;
     // Roll the register back, as a dispatcher does after its grace period.
-    let (app, scope) = (unit("app"), Scope::package(&unit("app")));
+    let (app, scope) = (package_id("app"), Scope::package(&package_id("app")));
     commit(&*cluster.kv, &scope, |view| coordinator_lost(view, &app, &op)).await.unwrap();
     commit(&*cluster.kv, &scope, |view| dead_copy(view, &app, "a")).await.unwrap();
     cluster.until_absent(&app).await;
@@ -322,7 +322,7 @@ async fn another_node_can_complete_a_register_after_the_coordinators_death() {
     let StalledRegister { cluster, store_of_a, store_of_b, a, b, .. } = stalled_register().await;
     let op = package_record(&cluster).await.unwrap().op;
     disconnect(&cluster, &store_of_a, "a").await;
-    let (app, scope) = (unit("app"), Scope::package(&unit("app")));
+    let (app, scope) = (package_id("app"), Scope::package(&package_id("app")));
     let key = NodeKey { node: "b".into() };
     let b_incarnation = cluster.view(Scope::nodes()).await.get(&key).unwrap().unwrap().create_revision;
     let b_ref = NodeRef { node: "b".into(), incarnation: b_incarnation };
@@ -350,7 +350,7 @@ async fn another_node_can_complete_a_register_after_the_coordinators_death() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_forced_removal_during_a_register_restores_every_file() {
     let StalledRegister { cluster, store_of_a, a, b, before, .. } = stalled_register().await;
-    let app = unit("app");
+    let app = package_id("app");
     let (status, body) = register(&b, NO_QUERY).await;
     assert_eq!((status, body["reason"].as_str()), (409, Some("IN_PROGRESS")), "{body}");
     cluster.force_remove(&app).await;
@@ -370,10 +370,10 @@ async fn a_late_target_adopts_its_files_only_if_they_are_equal() {
     let before = snapshot_files(&root(&nodes[2]));
     let (status, body) = register(&nodes[0], "nodes=a").await;
     assert_eq!(status, 200, "{body}");
-    let (app, scope) = (unit("app"), Scope::package(&unit("app")));
+    let (app, scope) = (package_id("app"), Scope::package(&package_id("app")));
     // Add `b` and `c` to the package's targets.
     commit(&*cluster.kv, &scope, |view| {
-        let key = UnitKey::new(&app);
+        let key = PackageKey::new(&app);
         let found = view.get(&key)?.unwrap();
         let mut record = found.value.clone();
         record.targets = vec!["a".into(), "b".into(), "c".into()];
@@ -403,7 +403,7 @@ async fn a_node_releases_the_files_of_a_rolled_back_register_before_the_next_one
     let StalledRegister { cluster, store_of_a, a, b, .. } = stalled_register().await;
     let op = package_record(&cluster).await.unwrap().op;
     disconnect(&cluster, &store_of_a, "a").await;
-    let (app, scope) = (unit("app"), Scope::package(&unit("app")));
+    let (app, scope) = (package_id("app"), Scope::package(&package_id("app")));
     // Roll the register back, as a dispatcher does after its grace period.
     commit(&*cluster.kv, &scope, |view| coordinator_lost(view, &app, &op)).await.unwrap();
     commit(&*cluster.kv, &scope, |view| dead_copy(view, &app, "a")).await.unwrap();
@@ -431,7 +431,7 @@ async fn a_damaged_copy_whose_adoption_is_still_tentative_is_replaced() {
     [&a, &b].into_iter().for_each(|node| write_files(&root(node), &FILES));
     let (status, body) = register(&a, "nodes=a,b").await;
     assert_eq!(status, 200, "{body}");
-    let (app, scope) = (unit("app"), Scope::package(&unit("app")));
+    let (app, scope) = (package_id("app"), Scope::package(&package_id("app")));
     eventually_true(TIMEOUT, "b's descriptor confirmed", || {
         // No flag of the descriptor, such as `"tentative":true`, is set any more.
         descriptors(&b).iter().all(|text| !text.contains(":true"))

@@ -82,13 +82,13 @@ async fn a_job_starts_whichever_step_of_the_isolation_fails() {
 async fn a_configured_isolation_is_used_and_never_weakened() {
     let cluster = Cluster::new().await;
     let mut options = cluster.options("a");
-    options.host.isolation = "subreaper".into();
+    options.config.isolation = "subreaper".into();
     let (state, _, guard_json) = run(&cluster, options, fake_main::SUCCEEDS).await;
     assert_eq!((state, guard_json["isolation"].as_str()), (JobState::Finished, Some("subreaper")));
 
     // The configured user namespace cannot be set up. The job must wait, and not fall back to a subreaper.
     let mut options = denying("setgroups", &compile_injector(&cluster), cluster.options("b"));
-    options.host.isolation = "user-namespace".into();
+    options.config.isolation = "user-namespace".into();
     let node = cluster.node_with(options).await;
     let job = cluster.admit(spec(&deploy(&cluster, &node, "b").await, fake_main::SUCCEEDS, &[])).await;
     let names_the_key = |why: &String| why.contains("engine.process.isolation = user-namespace");
@@ -104,7 +104,7 @@ async fn a_job_over_its_memory_limit_is_killed_and_the_failure_names_the_limit()
     let injector = compile_injector(&cluster);
     // Without a cgroup, the guard enforces the limit itself, by sampling the memory of the job's processes.
     let mut options = denying("job-group", &injector, cluster.options("a"));
-    options.host.limit_memory = Some(ByteSize(24 << 20));
+    options.config.limit_memory = Some(ByteSize(24 << 20));
     let (state, exit, _) = run(&cluster, options, fake_main::HOLDS_32_MB).await;
     assert_eq!((state, exit.signal), (JobState::Failed, Some(libc::SIGKILL)), "{exit:?}");
     assert!(exit.text.contains("exceeded its memory limit of 24MiB"), "{exit:?}");
@@ -117,7 +117,7 @@ async fn a_jvm_runs_under_a_memory_limit_without_a_control_group() {
     }
     let cluster = Cluster::new().await;
     let mut options = denying("job-group", &compile_injector(&cluster), java_options(&cluster));
-    options.host.limit_memory = Some(ByteSize(1 << 30));
+    options.config.limit_memory = Some(ByteSize(1 << 30));
     let (state, output) =
         hello(&cluster, options, &[("env.java.opts.all", "-XX:+PrintCommandLineFlags")]).await;
     assert_eq!(state, JobState::Finished, "{output}");
@@ -130,11 +130,11 @@ async fn a_node_reports_that_its_disk_is_full() {
     let cluster = Cluster::new().await;
     let mut options = cluster.options("a");
     // No disk has this much free space.
-    options.host.min_free = ByteSize(1 << 60);
+    options.config.min_free = ByteSize(1 << 60);
     let node = cluster.node_with(options).await;
     let problem = cluster
         .until("the report", records::Scope::nodes(), |view| {
-            let servers = records::nodes::live_servers(view).ok()?;
+            let servers = records::nodes::live_nodes(view).ok()?;
             let (_, record) = servers.first()?;
             record.disk_problem().map(ToOwned::to_owned)
         })

@@ -42,7 +42,7 @@ exit 4
         );
         testkit::sandbox::write_program(&java.home.join("java"), &script);
         let mut options = NodeOptions { slots: 8, ..cluster.options("a") };
-        options.host.java = java.home.join("java").display().to_string();
+        options.config.java = java.home.join("java").display().to_string();
         let node = cluster.node_with(options).await;
         cluster.until_true("the first self-test", Scope::nodes(), |_| java.self_test_count() == 1).await;
         (java, node)

@@ -64,7 +64,7 @@ async fn a_stopping_nodes_jobs_start_elsewhere_immediately() {
     // One fast handover passes the test. The repetitions allow for a busy machine.
     for _ in 0..5 {
         let mut options = NodeOptions { slots: 8, ..cluster.options("a") };
-        options.host.stop_timeout = Duration::from_millis(1500);
+        options.config.stop_timeout = Duration::from_millis(1500);
         let a = cluster.node_with(options).await;
         let program = deploy_to(&cluster, &a, "app", "nodes=all").await;
         let job = cluster.admit(spec(&program, fake_main::RUNS_UNTIL_SIGTERM, &[])).await;
@@ -105,7 +105,7 @@ async fn a_stopping_nodes_jobs_start_elsewhere_immediately() {
 async fn a_job_that_ignores_sigterm_is_killed_at_the_stop_timeout_before_its_next_attempt() {
     let cluster = Cluster::new().await;
     let mut options = NodeOptions { slots: 8, ..cluster.options("a") };
-    options.host.stop_timeout = Duration::from_millis(1500);
+    options.config.stop_timeout = Duration::from_millis(1500);
     let a = cluster.node_with(options).await;
     let b = cluster.node("b").await;
     let program = deploy_to(&cluster, &a, "app", "nodes=all").await;
@@ -321,8 +321,8 @@ async fn a_cancelled_job_does_not_end_while_its_guard_is_starting() {
     cluster.cancel(&job).await;
     // Once the node has processed a later request, the removal of a package, it has also seen the cancellation.
     let witness = deploy(&cluster, &a, "witness").await;
-    cluster.remove(&witness.unit).await;
-    cluster.until_absent(&witness.unit).await;
+    cluster.remove(&witness.package).await;
+    cluster.until_absent(&witness.package).await;
     assert!(!cluster.job(&job).await.state.is_terminal(), "the job ended while its guard was starting");
     drop(blocked_start);
     assert_eq!(cluster.until_final_state(&job).await, JobState::Canceled);
@@ -336,8 +336,8 @@ async fn a_node_that_reconnects_does_not_take_back_a_job_that_failed_over() {
     let cluster = Cluster::new().await;
     let kv = Arc::new(FlakyKv::new(cluster.kv.clone()));
     let mut options = NodeOptions { slots: 8, lease: Duration::from_secs(3), ..cluster.options("a") };
-    options.host.keep_alive = Duration::from_millis(200);
-    options.host.lease_margin = Duration::from_millis(500);
+    options.config.keep_alive = Duration::from_millis(200);
+    options.config.lease_margin = Duration::from_millis(500);
     let a = cluster.node_with_store(kv.clone(), options).await;
     let b = cluster.node("b").await;
     let program = deploy_to(&cluster, &a, "app", "nodes=all").await;

@@ -44,7 +44,7 @@ async fn jobs_start_in_one_transaction_and_share_a_retention_lease() {
     // Check the last job, because the first may start before the watch cache shows the node's copy of the package.
     let jobs = [run_job().await, run_job().await, run_job().await];
     assert!(started_in_one_transaction(&cluster, &jobs[2]).await);
-    let view = cluster.view(Scope::package(&program.unit).and_all::<JobKey>()).await;
+    let view = cluster.view(Scope::package(&program.id).and_all::<JobKey>()).await;
     // No job uses the package any more, and the records of all three are attached to one lease.
     assert!(view.snapshot().scan(UseKey::PREFIX.as_bytes()).next().is_none());
     let leases: BTreeSet<_> = view.all::<JobKey>().unwrap().iter().map(|(_, job)| job.lease).collect();

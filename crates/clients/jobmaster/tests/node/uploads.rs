@@ -1,29 +1,29 @@
 //! Tests two-phase uploads, in which the client lists a package's files and then sends only those that no node has.
 //!
 //! The node that receives the upload is the *coordinator*. An interrupted upload resumes at its last offset. If the
-//! coordinator dies, a node that has all files completes the create. *Unit* is the records' word for a package.
+//! coordinator dies, a node that has all files completes the create.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use package_files::{Digest, FileEntry, Manifest, peer};
-use records::keys::{CopyKey, ReqKey, UnitKey};
+use records::keys::{CopyKey, PackageKey, ReqKey};
 use records::ownership::Actor;
 use records::packages::{Reserve, Targets, reserve_package};
-use records::record::{CopyState, Node as NodeRecord, Policy, ReqOutcome, Role, UnitOrigin, UnitState};
-use records::{Scope, UnitId, commit};
+use records::record::{CopyState, Node as NodeRecord, PackageOrigin, PackageState, Policy, ReqOutcome, Role};
+use records::{PackageId, Scope, commit};
 use serde_json::{Value, json};
 use server_runtime::ByteSize;
 use testkit::eventually_async;
 
 use crate::common::flaky::{FlakyKv, PackageFault};
-use crate::common::requests::{register_record, server_record};
-use crate::common::{Cluster, NO_QUERY, TIMEOUT, TestNode, unit};
+use crate::common::requests::{node_record, register_record};
+use crate::common::{Cluster, NO_QUERY, TIMEOUT, TestNode, package_id};
 
 /// A client that uploads one package to one node.
 struct Client<'a> {
     node: &'a TestNode,
-    unit: UnitId,
+    package: PackageId,
 }
 
 impl Client<'_> {
@@ -34,19 +34,19 @@ impl Client<'_> {
             .iter()
             .map(|(path, bytes)| json!({ "path": path, "size": bytes.len(), "blake3": Digest::of(bytes) }))
             .collect();
-        let url = self.node.url(&format!("/packages/{}/{}?{query}", self.unit.name, self.unit.version));
+        let url = self.node.url(&format!("/packages/{}/{}?{query}", self.package.name, self.package.version));
         send_request(peer::client().post(url).json(&json!({ "files": files }))).await
     }
 
     /// Asks which files of the upload `op` are still missing.
     async fn missing(&self, op: &str) -> (u16, Value) {
-        let UnitId { name, version, .. } = &self.unit;
+        let PackageId { name, version, .. } = &self.package;
         send_request(peer::client().get(self.node.url(&format!("/packages/{name}/{version}/upload?op={op}"))))
             .await
     }
 
     fn file_url(&self, op: &str, bytes: &[u8], offset: usize) -> String {
-        let (UnitId { name, version, .. }, digest) = (&self.unit, Digest::of(bytes));
+        let (PackageId { name, version, .. }, digest) = (&self.package, Digest::of(bytes));
         self.node.url(&format!("/packages/{name}/{version}/files/{digest}?op={op}&offset={offset}"))
     }
 
@@ -93,10 +93,14 @@ fn missing_files(response: &Value) -> Vec<MissingFile> {
     files.iter().map(parse).collect()
 }
 
-async fn until_state(cluster: &Cluster, unit: &UnitId, state: UnitState) -> records::record::Unit {
-    let key = UnitKey::new(unit);
-    let found = cluster.until("the package's state", Scope::package(unit), |view| {
-        view.get(&key).unwrap().filter(|unit| unit.state == state)
+async fn until_state(
+    cluster: &Cluster,
+    package: &PackageId,
+    state: PackageState,
+) -> records::record::Package {
+    let key = PackageKey::new(package);
+    let found = cluster.until("the package's state", Scope::package(package), |view| {
+        view.get(&key).unwrap().filter(|package| package.state == state)
     });
     found.await.value
 }
@@ -118,9 +122,9 @@ async fn only_files_that_no_node_has_are_requested() {
     let (a, b) = (cluster.node("a").await, cluster.node("b").await);
     let lib = vec![7; 100_000];
     // Node `b` already has the content of one file, in another package.
-    let (status, body) = b.put(&unit("other"), "nodes=b", &[("x.jar", b"on b")]).await;
+    let (status, body) = b.put(&package_id("other"), "nodes=b", &[("x.jar", b"on b")]).await;
     assert_eq!(status, 200, "{body}");
-    let first = Client { node: &a, unit: unit("app") };
+    let first = Client { node: &a, package: package_id("app") };
     let files: [(&str, &[u8]); 5] =
         [("lib/dep.jar", &lib), ("copy.jar", &lib), ("app.jar", b"one"), ("b.jar", b"on b"), ("empty", b"")];
     let (status, begun) = first.begin("request=r1", &files).await;
@@ -134,8 +138,8 @@ async fn only_files_that_no_node_has_are_requested() {
 
     // The package is marked as uploading, so no node fetches it yet. A retry with the same request id joins the same
     // create.
-    let view = cluster.view(Scope::package(&first.unit)).await;
-    assert!(view.get(&UnitKey::new(&first.unit)).unwrap().unwrap().uploading);
+    let view = cluster.view(Scope::package(&first.package)).await;
+    assert!(view.get(&PackageKey::new(&first.package)).unwrap().unwrap().uploading);
     let (status, again) = first.begin("request=r1", &files).await;
     assert_eq!((status, &again["op"]), (202, &begun["op"]), "{again}");
     let (status, other) = first.begin("request=r2", &files).await;
@@ -146,26 +150,26 @@ async fn only_files_that_no_node_has_are_requested() {
         let (status, sent) = first.send(op, bytes).await;
         assert_eq!((status, sent["received"].as_u64()), (200, Some(bytes.len() as u64)), "{sent}");
     }
-    until_state(&cluster, &first.unit, UnitState::Ready).await;
+    until_state(&cluster, &first.package, PackageState::Ready).await;
     for node in [&a, &b] {
         for (path, bytes) in files {
             let at = node.work_dir.join("icp/app/1.0.0").join(path);
             assert_eq!(std::fs::read(at).unwrap(), bytes, "{path} on {}", node.name);
         }
     }
-    let view = cluster.view(Scope::package(&first.unit).and_request("r1")).await;
+    let view = cluster.view(Scope::package(&first.package).and_request("r1")).await;
     let outcome = view.get(&ReqKey { request: "r1".into() }).unwrap().unwrap();
     assert_eq!(outcome.outcome, ReqOutcome::Ok);
     let (status, again) = first.begin("request=r1", &files).await;
     assert_eq!((status, &again["status"]), (200, &json!("READY")), "{again}");
 
     // A second version uploads only the file that changed. Repeating its create uploads nothing.
-    let second = Client { node: &b, unit: UnitId::new("app", "2.0.0").unwrap() };
+    let second = Client { node: &b, package: PackageId::new("app", "2.0.0").unwrap() };
     let changed: [(&str, &[u8]); 3] = [("lib/dep.jar", &lib), ("copy.jar", &lib), ("app.jar", b"two")];
     let (_, begun) = second.begin(NO_QUERY, &changed).await;
     assert_eq!(missing_files(&begun), [not_received(b"two")]);
     second.send(begun["op"].as_str().unwrap(), b"two").await;
-    until_state(&cluster, &second.unit, UnitState::Ready).await;
+    until_state(&cluster, &second.package, PackageState::Ready).await;
     let (status, same) = second.begin(NO_QUERY, &changed).await;
     assert_eq!((status, &same["status"]), (200, &json!("READY")), "{same}");
     let (status, other) = second.begin(NO_QUERY, &files).await;
@@ -176,7 +180,7 @@ async fn only_files_that_no_node_has_are_requested() {
 async fn an_interrupted_upload_resumes_at_its_last_offset() {
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
-    let client = Client { node: &a, unit: unit("app") };
+    let client = Client { node: &a, package: package_id("app") };
     let bytes: Vec<u8> = (0..300_000u32).map(|i| (i % 251) as u8).collect();
     let (_, begun) = client.begin(NO_QUERY, &[("big.jar", &bytes)]).await;
     let op = begun["op"].as_str().unwrap();
@@ -206,7 +210,7 @@ async fn an_interrupted_upload_resumes_at_its_last_offset() {
     let (status, sent) = client.send_at(op, &bytes, received, &bytes[received..]).await;
     assert_eq!((status, sent["received"].as_u64()), (200, Some(bytes.len() as u64)), "{sent}");
     drop(socket);
-    until_state(&cluster, &client.unit, UnitState::Ready).await;
+    until_state(&cluster, &client.package, PackageState::Ready).await;
     assert_eq!(std::fs::read(a.work_dir.join("icp/app/1.0.0/big.jar")).unwrap(), bytes);
     let (status, _) = client.missing(op).await;
     assert_eq!(status, 404, "the completed upload still exists");
@@ -216,7 +220,7 @@ async fn an_interrupted_upload_resumes_at_its_last_offset() {
 async fn invalid_file_lists_and_wrong_content_are_rejected_and_leave_nothing() {
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
-    let client = Client { node: &a, unit: unit("app") };
+    let client = Client { node: &a, package: package_id("app") };
     for (files, expected_error) in [
         (json!([]), "at least one file"),
         (json!([{ "path": "../x", "size": 1, "blake3": Digest::of(b"x") }]), ".."),
@@ -232,7 +236,7 @@ async fn invalid_file_lists_and_wrong_content_are_rejected_and_leave_nothing() {
         let (status, _) = client.begin(query, &[("x", b"1")]).await;
         assert_eq!(status, 400, "{query}");
     }
-    cluster.until_absent(&client.unit).await;
+    cluster.until_absent(&client.package).await;
 
     let (_, begun) = client.begin("request=r", &[("x.jar", b"right")]).await;
     let op = begun["op"].as_str().unwrap().to_owned();
@@ -249,8 +253,8 @@ async fn invalid_file_lists_and_wrong_content_are_rejected_and_leave_nothing() {
     assert_eq!(status, 404);
 
     // A forced removal aborts the upload, and deletes its staged files.
-    cluster.force_remove(&client.unit).await;
-    cluster.until_absent(&client.unit).await;
+    cluster.force_remove(&client.package).await;
+    cluster.until_absent(&client.package).await;
     until_nothing_is_staged(&a).await;
     let (status, _) = client.missing(&op).await;
     assert_eq!(status, 404);
@@ -260,14 +264,14 @@ async fn invalid_file_lists_and_wrong_content_are_rejected_and_leave_nothing() {
 async fn a_coordinator_without_disk_space_rejects_the_file_list() {
     let cluster = Cluster::new().await;
     let mut full = cluster.options("full");
-    full.host.min_free = ByteSize(u64::MAX);
+    full.config.min_free = ByteSize(u64::MAX);
     let full = cluster.node_with(full).await;
-    let client = Client { node: &full, unit: unit("app") };
+    let client = Client { node: &full, package: package_id("app") };
     let (status, body) = client.begin("request=r", &[("x.jar", b"x")]).await;
     assert_eq!(status, 507, "{body}");
     let text = body["errors"][0].as_str().unwrap();
     assert!(text.contains("node full failed") && text.contains("not enough disk space"), "{text}");
-    cluster.until_absent(&client.unit).await;
+    cluster.until_absent(&client.package).await;
     let view = cluster.view(Scope::default().and_request("r")).await;
     let outcome = view.get(&ReqKey { request: "r".into() }).unwrap().unwrap().value.outcome;
     assert!(matches!(outcome, ReqOutcome::Failed(why) if why.contains("not enough disk space")));
@@ -282,16 +286,16 @@ async fn a_package_is_distributed_along_a_tree() {
     for name in ["n1", "n2", "n3", "n4", "n5"] {
         nodes.push(cluster.node(name).await);
     }
-    let client = Client { node: &nodes[0], unit: unit("app") };
+    let client = Client { node: &nodes[0], package: package_id("app") };
     // Only files of at least 1 MiB are distributed along a tree. This one has 4 MiB.
     let bytes: Vec<u8> = (0..4u32 << 20).map(|i| (i % 249) as u8).collect();
     let (_, begun) = client.begin(NO_QUERY, &[("big.jar", &bytes)]).await;
     let (status, sent) = client.send(begun["op"].as_str().unwrap(), &bytes).await;
     assert_eq!(status, 200, "{sent}");
-    until_state(&cluster, &client.unit, UnitState::Ready).await;
+    until_state(&cluster, &client.package, PackageState::Ready).await;
     let mut served_bytes = Vec::new();
     for node in &nodes {
-        assert!(node.has(&client.unit, "big.jar"), "{}", node.name);
+        assert!(node.has(&client.package, "big.jar"), "{}", node.name);
         let (_, metrics) = node.get("/metrics").await;
         let line = metrics.lines().find_map(|line| line.strip_prefix("metastore_icp_blob_bytes_total "));
         served_bytes.push(line.unwrap().parse::<usize>().unwrap());
@@ -314,7 +318,7 @@ const ANNOUNCED_OP: &str = "00000000000000000000000000000000";
 async fn announce_from_unreachable_node(cluster: &Cluster) -> kv_types::LeaseId {
     let lease = cluster.kv.grant(Duration::from_secs(3600)).id;
     let request_lease = cluster.kv.grant(Duration::from_secs(3600)).id;
-    let node = server_record("x", Some("127.0.0.1:1".into()));
+    let node = node_record("x", Some("127.0.0.1:1".into()));
     let coordinator = register_record(&*cluster.kv, "x", node, lease).await.unwrap();
     let entry = FileEntry {
         path: "app.jar".into(),
@@ -323,11 +327,11 @@ async fn announce_from_unreachable_node(cluster: &Cluster) -> kv_types::LeaseId 
     };
     let manifest = Manifest::new(vec![entry]).unwrap();
     let digest = manifest.digest().to_string();
-    let app = unit("app");
+    let app = package_id("app");
     let intent = Reserve {
-        unit: app.clone(),
+        package: app.clone(),
         op: ANNOUNCED_OP.into(),
-        origin: UnitOrigin::Icp,
+        origin: PackageOrigin::Icp,
         coordinator,
         manifest: Some((digest.clone(), jobmaster::manifest_record(&manifest))),
         uploading: false,
@@ -349,7 +353,7 @@ async fn a_repeated_request_resumes_a_create_whose_targets_lost_their_source() {
     let cluster = Cluster::new().await;
     let (b, c) = (cluster.node("b").await, cluster.node("c").await);
     let lease = announce_from_unreachable_node(&cluster).await;
-    let client = Client { node: &b, unit: unit("app") };
+    let client = Client { node: &b, package: package_id("app") };
     let both_failed = |view: &records::View| {
         let rows = view.all::<CopyKey>().unwrap();
         rows.iter().filter(|(_, row)| row.state == CopyState::Failed).count() == 2
@@ -366,8 +370,8 @@ async fn a_repeated_request_resumes_a_create_whose_targets_lost_their_source() {
     assert_eq!((status, missing_files(&begun)), (202, vec![not_received(ANNOUNCED_JAR)]), "{begun}");
     let (status, _) = client.send(ANNOUNCED_OP, ANNOUNCED_JAR).await;
     assert_eq!(status, 200);
-    assert_eq!(until_state(&cluster, &client.unit, UnitState::Ready).await.epoch, 2);
-    assert!(b.has(&client.unit, "app.jar") && c.has(&client.unit, "app.jar"));
+    assert_eq!(until_state(&cluster, &client.package, PackageState::Ready).await.epoch, 2);
+    assert!(b.has(&client.package, "app.jar") && c.has(&client.package, "app.jar"));
 }
 
 /// The node takes the create over only after the coordinator's lease has ended. A takeover raises the package's epoch.
@@ -375,25 +379,25 @@ async fn a_repeated_request_resumes_a_create_whose_targets_lost_their_source() {
 async fn a_node_with_all_files_completes_the_create_of_a_dead_coordinator() {
     let cluster = Cluster::new().await;
     let b = cluster.node("b").await;
-    let (status, _) = b.put(&unit("same"), NO_QUERY, &[("app.jar", ANNOUNCED_JAR)]).await;
+    let (status, _) = b.put(&package_id("same"), NO_QUERY, &[("app.jar", ANNOUNCED_JAR)]).await;
     assert_eq!(status, 200);
 
     // Node `b` already has the content, so its copy becomes PRESENT without a fetch.
-    let (app, lease) = (unit("app"), announce_from_unreachable_node(&cluster).await);
+    let (app, lease) = (package_id("app"), announce_from_unreachable_node(&cluster).await);
     let row = CopyKey::new(&app, &"b".to_owned());
     cluster
         .until("PRESENT on b", Scope::package(&app), |view| {
             view.get(&row).unwrap().filter(|row| row.state == CopyState::Present)
         })
         .await;
-    let unit = cluster.view(Scope::package(&app)).await.get(&UnitKey::new(&app)).unwrap().unwrap();
-    assert_eq!(unit.state, UnitState::Creating, "b took over from a live coordinator");
-    assert_eq!(unit.epoch, 1, "b took over from a live coordinator");
+    let package = cluster.view(Scope::package(&app)).await.get(&PackageKey::new(&app)).unwrap().unwrap();
+    assert_eq!(package.state, PackageState::Creating, "b took over from a live coordinator");
+    assert_eq!(package.epoch, 1, "b took over from a live coordinator");
 
     assert!(cluster.kv.revoke(lease));
-    let unit = until_state(&cluster, &app, UnitState::Ready).await;
-    assert_eq!(unit.epoch, 2);
-    assert_eq!(unit.coordinator.node.as_str(), "b");
+    let package = until_state(&cluster, &app, PackageState::Ready).await;
+    assert_eq!(package.epoch, 2);
+    assert_eq!(package.coordinator.node.as_str(), "b");
     assert!(b.has(&app, "app.jar"));
     let view = cluster.view(Scope::default().and_request("r")).await;
     assert_eq!(view.get(&ReqKey { request: "r".into() }).unwrap().unwrap().outcome, ReqOutcome::Ok);
@@ -413,13 +417,13 @@ async fn a_reservation_with_a_delayed_response_is_not_rolled_back() {
     let cluster = Cluster::new().await;
     let store = Arc::new(FlakyKv::new(cluster.kv.clone()));
     let a = cluster.node_with_store(store.clone(), cluster.options("a")).await;
-    let client = Client { node: &a, unit: unit("app") };
+    let client = Client { node: &a, package: package_id("app") };
     // The store commits the reservation, but its response is held until `release_response` is notified.
     *store.package_fault.lock() = PackageFault::ResponseDelayed;
     let release_after_agent_rounds = async {
-        let key = UnitKey::new(&client.unit);
+        let key = PackageKey::new(&client.package);
         let exists = |view: &records::View| view.get(&key).unwrap().map(|_| ());
-        cluster.until("the reservation", Scope::package(&client.unit), exists).await;
+        cluster.until("the reservation", Scope::package(&client.package), exists).await;
         let before = agent_rounds(&a).await;
         eventually_async(TIMEOUT, "the agent runs two more rounds", || async {
             if agent_rounds(&a).await >= before + 2 {
@@ -428,7 +432,7 @@ async fn a_reservation_with_a_delayed_response_is_not_rolled_back() {
             // Register another dispatcher, because that change wakes the agent.
             let lease = cluster.kv.grant(TIMEOUT).id;
             let name = format!("x{lease}");
-            let other = NodeRecord { roles: vec![Role::Dispatcher], ..server_record(&name, None) };
+            let other = NodeRecord { roles: vec![Role::Dispatcher], ..node_record(&name, None) };
             register_record(&*cluster.kv, &name, other, lease).await.unwrap();
             Err("not yet".to_owned())
         })
@@ -441,6 +445,6 @@ async fn a_reservation_with_a_delayed_response_is_not_rolled_back() {
     let op = begun["op"].as_str().unwrap();
     let (status, _) = client.send(op, b"one").await;
     assert_eq!(status, 200);
-    until_state(&cluster, &client.unit, UnitState::Ready).await;
+    until_state(&cluster, &client.package, PackageState::Ready).await;
     a.stop().await;
 }

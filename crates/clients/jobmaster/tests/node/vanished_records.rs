@@ -48,9 +48,9 @@ async fn a_restore_finds_the_files_although_their_name_was_used_again() {
     let records = backup.scan(b"/icp/").filter(|kv| !kv.key.starts_with(CopyKey::PREFIX.as_bytes()));
     write(&cluster, records.map(|kv| Op::put(kv.key.clone(), kv.value.clone())).collect());
     let b = cluster.node_with(jobmaster::NodeOptions { name: "b".into(), ..cluster.options("a") }).await;
-    let row = CopyKey::new(&old.unit, &b.name);
+    let row = CopyKey::new(&old.package, &b.name);
     cluster
-        .until_true("the copy is PRESENT", Scope::package(&old.unit), |view| {
+        .until_true("the copy is PRESENT", Scope::package(&old.package), |view| {
             view.get(&row).unwrap().is_some_and(|row| row.state == CopyState::Present)
         })
         .await;
@@ -63,9 +63,9 @@ async fn an_uploaded_jar_is_kept_if_its_id_has_vanished() {
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
     let jar = create_package(&cluster, &a, "jar-1", "origin=jar", &[("app.jar", b"only copy")]).await;
-    let view = cluster.view(Scope::package(&jar.unit).and_all::<JarKey>()).await;
-    cluster.kv.apply_txn(sweep_orphan_jar(&view, &jar.unit).unwrap().txn()).unwrap();
-    cluster.until_absent(&jar.unit).await;
+    let view = cluster.view(Scope::package(&jar.package).and_all::<JarKey>()).await;
+    cluster.kv.apply_txn(sweep_orphan_jar(&view, &jar.package).unwrap().txn()).unwrap();
+    cluster.until_absent(&jar.package).await;
     until_orphaned(&a, &jar).await;
     a.stop().await;
 }
@@ -82,7 +82,7 @@ async fn a_node_whose_registration_is_deleted_registers_again_and_keeps_its_job(
     cluster.until_running(&job).await;
     write(&cluster, vec![Op::delete(NodeKey::new(&a.name).encode())]);
     cluster
-        .until_true("a new registration", Scope::nodes(), |view| nodes::is_server(view, "a").unwrap())
+        .until_true("a new registration", Scope::nodes(), |view| nodes::runs_jobs(view, "a").unwrap())
         .await;
     std::fs::write(end, "").unwrap();
     let (state, _, record) = cluster.until_ended(&job).await;

@@ -13,7 +13,7 @@ use records::{JobId, Scope, TxnBuilder, commit};
 use testkit::eventually_async;
 
 use crate::common::flaky::FlakyKv;
-use crate::common::{Cluster, TIMEOUT, TestNode, deploy, deploy_to, fake_main, spec, unit};
+use crate::common::{Cluster, TIMEOUT, TestNode, deploy, deploy_to, fake_main, package_id, spec};
 
 /// Starts node `a` behind a store wrapper that records the node's watches and the keys that it receives.
 async fn recorded_node(cluster: &Cluster) -> (Arc<FlakyKv>, TestNode) {
@@ -139,8 +139,8 @@ async fn a_node_receives_nothing_about_foreign_packages_and_copies() {
     // A package is created, used by a job and removed, all without the drained node `a`.
     let foreign = deploy_to(&cluster, &b, "foreign", "nodes=b,c").await;
     cluster.until_ended(&cluster.admit(spec(&foreign, fake_main::SUCCEEDS, &[])).await).await;
-    cluster.remove(&foreign.unit).await;
-    cluster.until_absent(&foreign.unit).await;
+    cluster.remove(&foreign.package).await;
+    cluster.until_absent(&foreign.package).await;
     // A node that restarts reports each of its copies again.
     c.stop().await;
     let c = cluster.node("c").await;
@@ -164,7 +164,7 @@ async fn a_node_receives_nothing_about_foreign_packages_and_copies() {
 async fn a_restarted_node_reports_a_fetched_copy_and_deletes_it_on_removal() {
     let cluster = Cluster::new().await;
     let (a, b) = (cluster.node("a").await, cluster.node("b").await);
-    let (app, copy) = (unit("app"), CopyKey::new(&unit("app"), &b.name));
+    let (app, copy) = (package_id("app"), CopyKey::new(&package_id("app"), &b.name));
     let program = deploy_to(&cluster, &a, "app", "nodes=a").await;
     // The drain places the job on `b`, which must fetch the package to run it.
     cluster.drain("a").await;

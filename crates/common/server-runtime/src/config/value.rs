@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn nonsense_is_rejected() {
         for text in ["", "s", "15", "15 parsecs", "-1s", "99999999999999999999d"] {
             assert_eq!(Duration::from_text(text), None, "{text:?}");
         }

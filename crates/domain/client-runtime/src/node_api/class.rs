@@ -1,7 +1,7 @@
 //! Defines the search for the entry class of a run that has no JAR. A dispatcher makes it at the submission, and a node at
 //! each start, with the same rules: the first package that has the class counts, and it must have the class only once.
 
-use records::UnitId;
+use records::PackageId;
 use records::record::PackageRef;
 use serde::{Deserialize, Serialize};
 
@@ -18,12 +18,16 @@ pub struct ClassQuery {
 }
 
 /// Returns the file of a package that has the class, if any. Fails if it has several, which may be different versions.
-pub fn sole_holder<'a>(class: &str, unit: &UnitId, holders: &'a [String]) -> Result<Option<&'a str>, String> {
+pub fn sole_holder<'a>(
+    class: &str,
+    package: &PackageId,
+    holders: &'a [String],
+) -> Result<Option<&'a str>, String> {
     match holders {
         [] => Ok(None),
         [holder] => Ok(Some(holder)),
         [first, second, ..] => Err(format!(
-            "class {class:.SHOWN_CHARS$} is in both {first} and {second} of package {unit}; create a version that has \
+            "class {class:.SHOWN_CHARS$} is in both {first} and {second} of package {package}; create a version that has \
              only one of them"
         )),
     }
@@ -31,7 +35,7 @@ pub fn sole_holder<'a>(class: &str, unit: &UnitId, holders: &'a [String]) -> Res
 
 /// Describes a class that none of the `packages` has.
 pub fn class_not_found(class: &str, packages: &[PackageRef]) -> String {
-    let names = Vec::from_iter(packages.iter().map(|package| package.unit.to_string())).join(", ");
+    let names = Vec::from_iter(packages.iter().map(|package| package.id.to_string())).join(", ");
     format!(
         "class {class:.SHOWN_CHARS$} is not in {names}; pass its fully qualified name, add the package that has it, or \
          submit its JAR"

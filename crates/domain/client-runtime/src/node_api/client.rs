@@ -15,7 +15,7 @@ use records::keys::NodeKey;
 use records::keys::encode_segment;
 use records::ownership::Actor;
 use records::record::Node;
-use records::{UnitId, View};
+use records::{PackageId, View};
 use serde_json::Value;
 use thiserror::Error;
 use tokio::sync::watch;
@@ -154,8 +154,8 @@ impl NodeClient {
         self.transport.url(address, path)
     }
 
-    fn package_url(&self, address: &str, unit: &UnitId) -> String {
-        let (name, version) = (encode_segment(&unit.name), encode_segment(&unit.version));
+    fn package_url(&self, address: &str, package: &PackageId) -> String {
+        let (name, version) = (encode_segment(&package.name), encode_segment(&package.version));
         self.transport.url(address, &format!("/packages/{name}/{version}"))
     }
 
@@ -163,7 +163,7 @@ impl NodeClient {
     pub async fn put_file_as(
         &self,
         address: &str,
-        unit: &UnitId,
+        package: &PackageId,
         deploy: &Deploy,
         file: &SpooledFile,
         path: &str,
@@ -180,7 +180,7 @@ impl NodeClient {
         let form = reqwest::multipart::Form::new().part("file", part);
         let Deploy { origin, copies } = deploy;
         let timeout_ms = DEPLOY_DEADLINE.as_millis();
-        let (url, actor) = (self.package_url(address, unit), actor_query(actor));
+        let (url, actor) = (self.package_url(address, package), actor_query(actor));
         let url = format!("{url}?origin={origin}&copies={copies}&timeout_ms={timeout_ms}{actor}");
         let request = self.http.put(url).multipart(form).timeout(DEPLOY_DEADLINE + NODE_RESPONSE_TIMEOUT);
         self.send(address, request).await
@@ -231,11 +231,11 @@ impl NodeClient {
     pub async fn post_register(
         &self,
         address: &str,
-        unit: &UnitId,
+        package: &PackageId,
         query: &str,
         within: Duration,
     ) -> Result<NodeResponse, NodeError> {
-        let url = format!("{}/register?{query}", self.package_url(address, unit));
+        let url = format!("{}/register?{query}", self.package_url(address, package));
         self.send(address, self.http.post(url).timeout(within + NODE_RESPONSE_TIMEOUT)).await
     }
 
@@ -356,7 +356,7 @@ fn registration_at(view: &View, address: &str) -> Option<NodeKey> {
     view.snapshot().scan(NodeKey::PREFIX.as_bytes()).find_map(|kv| {
         std::str::from_utf8(&kv.value).ok().filter(|text| text.contains(address))?;
         let node = Stored::<Node>::read(kv).ok()?;
-        let is_it = node.is_server() && node.node_address.as_deref() == Some(address);
+        let is_it = node.runs_jobs() && node.node_address.as_deref() == Some(address);
         NodeKey::decode(std::str::from_utf8(&kv.key).ok()?).filter(|_| is_it)
     })
 }

@@ -5,17 +5,22 @@ use std::collections::HashSet;
 use kv_client::TypedKey;
 use rand::seq::SliceRandom;
 use records::keys::{CopyKey, NodeKey, below};
-use records::record::{CopyState, NodeRef, Unit, UnitState};
-use records::{Rejection, UnitId, View, nodes};
+use records::record::{CopyState, NodeRef, Package, PackageState};
+use records::{PackageId, Rejection, View, nodes};
 
 /// Returns the addresses of the live nodes other than `not` that hold the package, in random order. The coordinator of
 /// a create in progress comes last.
-pub fn sources(view: &View, unit: &UnitId, found: &Unit, not: &str) -> Result<Vec<String>, Rejection> {
+pub fn sources(
+    view: &View,
+    package: &PackageId,
+    found: &Package,
+    not: &str,
+) -> Result<Vec<String>, Rejection> {
     let address = |node: &str| -> Result<Option<String>, Rejection> {
         Ok(view.readable(&NodeKey { node: node.into() })?.and_then(|node| node.value.node_address))
     };
     let mut addresses = Vec::new();
-    for (key, copy) in view.under::<CopyKey>(&below(CopyKey::PREFIX, unit))? {
+    for (key, copy) in view.under::<CopyKey>(&below(CopyKey::PREFIX, package))? {
         let holds = matches!(copy.state, CopyState::Present | CopyState::Draining) && copy.op == found.op;
         let writer = NodeRef { node: key.node.clone(), incarnation: copy.incarnation };
         if holds && key.node != not && nodes::is_alive(view, &writer)? {
@@ -23,7 +28,7 @@ pub fn sources(view: &View, unit: &UnitId, found: &Unit, not: &str) -> Result<Ve
         }
     }
     addresses.shuffle(&mut rand::rng());
-    if found.state == UnitState::Creating && found.coordinator.node != not {
+    if found.state == PackageState::Creating && found.coordinator.node != not {
         let coordinator = address(&found.coordinator.node)?;
         addresses.extend(coordinator.filter(|_| nodes::is_alive(view, &found.coordinator).unwrap_or(false)));
     }

@@ -122,7 +122,7 @@ impl<'a> Registration<'a> {
             return Ok(());
         }
         let view = View::load(self.kv, Scope::nodes()).await?;
-        let held = view.get(&NodeKey { node: self.name.to_owned() }).map_err(Failure::Refused)?;
+        let held = view.get(&NodeKey { node: self.name.to_owned() }).map_err(Failure::Rejected)?;
         let ours = held.filter(|held| self.predecessors.contains(&held.boot) && held.lease != 0);
         let Some(held) = ours else { return Ok(()) };
         match self.kv.lease_revoke(held.lease).await {

@@ -39,7 +39,7 @@ impl Cluster {
     /// Returns `None` for a 404.
     pub(super) async fn find<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>, ClusterError> {
         match self.read(path).await {
-            Err(ClusterError::Refused { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
+            Err(ClusterError::Rejected { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
             other => other.map(Some),
         }
     }
@@ -89,7 +89,7 @@ impl Cluster {
     pub async fn job_status(&self, job: &str) -> Result<Option<JobStatus>, ClusterError> {
         match self.find::<Status>(&format!("/jobs/{job}/status")).await {
             // Flink responds with 500 for an unknown job, as it does for a timeout.
-            Err(ClusterError::Refused { text, .. }) if text.contains("JobNotFoundException") => Ok(None),
+            Err(ClusterError::Rejected { text, .. }) if text.contains("JobNotFoundException") => Ok(None),
             found => Ok(found?.map(|found| found.status)),
         }
     }

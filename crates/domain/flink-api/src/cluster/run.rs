@@ -19,7 +19,7 @@ impl Cluster {
     /// Dropping the future does not stop main().
     ///
     /// # Errors
-    /// [`ClusterError::Refused`] if main() failed or could not start. After [`ClusterError::Silent`], it may be
+    /// [`ClusterError::Rejected`] if main() failed or could not start. After [`ClusterError::Silent`], it may be
     /// running.
     pub async fn run_jar(&self, jar: &Path, request: &Value) -> Result<(), ClusterError> {
         let unreadable =
@@ -32,7 +32,7 @@ impl Cluster {
     /// Flink's `POST /jars/:id/plan`.
     ///
     /// # Errors
-    /// [`ClusterError::Refused`] if main() failed or could not start.
+    /// [`ClusterError::Rejected`] if main() failed or could not start.
     pub async fn plan(&self, jar: Body, query: &str, request: Bytes) -> Result<Value, ClusterError> {
         let part = Part::stream(reqwest::Body::wrap_stream(jar.into_data_stream()));
         self.with_jar(part, &format!("plan?{query}"), request).await

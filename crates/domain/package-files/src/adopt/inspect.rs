@@ -33,7 +33,7 @@ pub enum InspectError {
     Empty(PathBuf),
     /// An entry is not allowed in a package.
     #[error("`{path}` cannot be registered: {why}")]
-    Refused {
+    Rejected {
         /// The path, relative to the inspected directory.
         path: String,
         /// The problem and its remedy.
@@ -68,7 +68,7 @@ impl InspectError {
         match self {
             Self::Missing(_) => "MISSING",
             Self::Empty(_) => "EMPTY",
-            Self::Refused { .. } | Self::Store(StoreError::Path(_) | StoreError::Limit(_)) => "REFUSED",
+            Self::Rejected { .. } | Self::Store(StoreError::Path(_) | StoreError::Limit(_)) => "REFUSED",
             Self::Changed { .. } => "CHANGED",
             Self::NotAllowed { .. } => "NOT_ALLOWED",
             Self::Store(error) => error.code(),
@@ -78,7 +78,7 @@ impl InspectError {
     /// The file that caused the error, if any.
     pub fn file(&self) -> Option<&str> {
         match self {
-            Self::Refused { path, .. } | Self::Changed { path } => Some(path),
+            Self::Rejected { path, .. } | Self::Changed { path } => Some(path),
             Self::Store(StoreError::Path(error)) => Some(&error.path),
             Self::Missing(_) | Self::Empty(_) | Self::NotAllowed { .. } | Self::Store(_) => None,
         }
@@ -95,7 +95,8 @@ pub enum Finding {
         files: Manifest,
     },
     /// The inspection failed.
-    Refused {
+    #[serde(rename = "refused")]
+    Rejected {
         /// The state code, such as `EMPTY`.
         state: String,
         /// The file that caused the error, if any.
@@ -108,7 +109,7 @@ pub enum Finding {
 
 impl From<&InspectError> for Finding {
     fn from(error: &InspectError) -> Self {
-        Self::Refused {
+        Self::Rejected {
             state: error.state().into(),
             file: error.file().map(Into::into),
             error: error.to_string(),

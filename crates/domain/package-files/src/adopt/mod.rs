@@ -90,7 +90,7 @@ impl PackageStore {
         let above = self.layout().packages().join(name);
         if fs::symlink_metadata(&above).is_ok_and(|m| m.is_symlink()) {
             let why = format!("{} is a symbolic link: replace it with the directory itself", above.display());
-            return Err(InspectError::Refused { path: "..".into(), why });
+            return Err(InspectError::Rejected { path: "..".into(), why });
         }
         let packages = self.layout().packages();
         let device = fs::metadata(&packages).map_err(fsx::context("inspect", &packages))?.dev();

@@ -83,7 +83,7 @@ pub(crate) fn walk(dir: &Path, purpose: Purpose) -> Result<Tree, InspectError> {
         Err(e) => return Err(fsx::context("inspect", dir)(e).into()),
     };
     if !metadata.is_dir() {
-        return Err(InspectError::Refused { path: ".".into(), why: "it is not a directory".into() });
+        return Err(InspectError::Rejected { path: ".".into(), why: "it is not a directory".into() });
     }
     let mut walk =
         Walk { dir, purpose, uid: rustix::process::geteuid().as_raw(), files: 0, seen: Tree::new() };
@@ -177,7 +177,7 @@ fn join(prefix: &str, name: &str) -> String {
 }
 
 fn reject<T>(path: &str, why: &str) -> Result<T, InspectError> {
-    Err(InspectError::Refused { path: path.into(), why: why.into() })
+    Err(InspectError::Rejected { path: path.into(), why: why.into() })
 }
 
 #[cfg(test)]
@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_users_files_and_another_file_system_are_refused_in_place_and_copied() {
+    fn another_users_files_and_another_file_system_are_rejected_in_place_and_copied() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("x.jar"), "x").unwrap();
         let metadata = dir.path().metadata().unwrap();
@@ -195,10 +195,10 @@ mod tests {
         };
         let here = Purpose::Adopt { device: metadata.dev() };
         look(here, metadata.uid()).unwrap();
-        let refused = look(here, metadata.uid() + 1).unwrap_err();
-        assert!(refused.contains("x.jar") && refused.contains("chown"), "{refused}");
-        let refused = look(Purpose::Adopt { device: metadata.dev() + 1 }, metadata.uid()).unwrap_err();
-        assert!(refused.contains("another file system"), "{refused}");
+        let rejected = look(here, metadata.uid() + 1).unwrap_err();
+        assert!(rejected.contains("x.jar") && rejected.contains("chown"), "{rejected}");
+        let rejected = look(Purpose::Adopt { device: metadata.dev() + 1 }, metadata.uid()).unwrap_err();
+        assert!(rejected.contains("another file system"), "{rejected}");
         look(Purpose::Copy, metadata.uid() + 1).unwrap();
     }
 }

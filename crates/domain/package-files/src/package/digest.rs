@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_round_trips_and_anything_else_is_refused() {
+    fn text_round_trips_and_anything_else_is_rejected() {
         let digest = Digest::of(b"abc");
         assert_eq!(digest.to_string().parse::<Digest>().unwrap(), digest);
         for bad in ["", "ab", "../../etc/passwd", &digest.to_string().to_uppercase(), &"0".repeat(63)] {

@@ -233,13 +233,13 @@ mod tests {
     }
 
     #[test]
-    fn files_that_no_bytes_can_make_are_refused() {
+    fn files_that_no_bytes_can_make_are_rejected() {
         let of = |path: &str, size, content: &[u8]| FileEntry { size, ..entry(path, content) };
         for files in
             [vec![of("a", 1, b"")], vec![of("a", 0, b"1")], vec![of("a", 3, b"123"), of("b", 4, b"123")]]
         {
-            let refused = Manifest::new(files).unwrap_err().to_string();
-            assert!(refused.contains("cannot have"), "{refused}");
+            let rejected = Manifest::new(files).unwrap_err().to_string();
+            assert!(rejected.contains("cannot have"), "{rejected}");
         }
         Manifest::new(vec![of("a", 0, b""), of("b", 3, b"123"), of("c", 3, b"123"), of("d", 0, b"")])
             .unwrap();

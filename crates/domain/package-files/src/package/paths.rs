@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn hostile_paths_are_refused() {
+    fn hostile_paths_are_rejected() {
         let long = "x".repeat(256);
         let deep = "a/".repeat(65) + "f";
         for bad in [
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn clashing_paths_are_refused() {
+    fn clashing_paths_are_rejected() {
         for clash in [
             &["a", "a"][..],
             &["A", "a"],

@@ -244,7 +244,7 @@ async fn fetch_file(
                 continue;
             }
             // The node may still be receiving the file from the busy source.
-            Err(PeerError::Refused { status: 404, .. })
+            Err(PeerError::Rejected { status: 404, .. })
                 if selector.busy_since.is_some() && !selector.busy_timed_out() =>
             {
                 selector.failures -= 1;

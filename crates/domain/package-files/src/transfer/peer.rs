@@ -33,7 +33,7 @@ pub enum PeerError {
     },
     /// The peer responded with an error status.
     #[error("{peer}: {status}: {message}")]
-    Refused {
+    Rejected {
         /// The peer's address.
         peer: String,
         /// The HTTP status code.
@@ -162,7 +162,7 @@ impl Peer {
         }
         let message = response.text().await.unwrap_or_default();
         let message = message.chars().take(300).collect();
-        Err(PeerError::Refused { peer: self.address.clone(), status: status.as_u16(), message })
+        Err(PeerError::Rejected { peer: self.address.clone(), status: status.as_u16(), message })
     }
 
     /// Returns when this client's downloads are stopped.

@@ -10,7 +10,7 @@ use crate::keys::JobKey;
 use crate::names::JobId;
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Application, Job, JobRole, display_wait_reason};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 impl Job {

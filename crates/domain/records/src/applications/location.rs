@@ -12,7 +12,7 @@ use crate::keys::{JobKey, NodeDrainKey};
 use crate::names::JobId;
 use crate::nodes;
 use crate::record::{Job, JobState, TaskManager};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::time::Now;
 use crate::view::{Scope, View};
 

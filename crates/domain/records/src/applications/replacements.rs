@@ -31,7 +31,7 @@ use crate::names::JobId;
 use crate::nodes;
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Application, IndexEntry, Job, JobState, Leaving, TaskManager};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 impl Job {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::ports::fixed_port;
 use crate::jobs::task_manager::{BACKOFF, MAX_TASK_MANAGERS};
 use crate::record::{Application, Backoff, Cpus, Memory, Resources, RestartStrategy, RunOptions};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 
 const SLOTS: &str = "taskmanager.numberOfTaskSlots";
 const SCHEDULER_MODE: &str = "scheduler-mode";

@@ -15,7 +15,7 @@ use crate::record::{
     Application, Encrypted, FlinkApplication, Hold, IndexEntry, Job, JobStart, JobState, Secret, SecretGrant,
     TaskManager,
 };
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::{Scope, View};
 
 /// The credentials of an application in a secured cluster.

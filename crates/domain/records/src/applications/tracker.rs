@@ -9,7 +9,7 @@ use crate::keys::{DeploymentKey, FlinkApplicationKey, JobCancelKey, JobKey};
 use crate::names::JobId;
 use crate::parsed::{Changes, mod_revision};
 use crate::record::{Application, Hold};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// A step for one job.

@@ -15,7 +15,7 @@ use crate::names::JobId;
 use crate::parsed::mod_revision;
 use crate::plan::{Plan, TxnBuilder, put_kept};
 use crate::record::{IndexEntry, Phase, Run, RunResult, RunToken, TokenEnd};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::{Scope, View};
 
 /// The most candidates in one plan. Each needs up to four ranges of the view.

@@ -5,13 +5,13 @@ use kv_client::TypedKey;
 use super::{UNKNOWN, discard_in};
 use crate::jobs::{Cancel, is_kept};
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, NodeKey, PinKey, RunKey};
-use crate::names::{JobId, UnitId};
+use crate::names::{JobId, PackageId};
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{
     Attempt, Engine, Job, JobOwner, JobSpec, JobState, NodeRef, OnLostStore, PackageRef, Placed,
     RestartStrategy, RunResult,
 };
-use crate::refusal::{Class, Rejection};
+use crate::rejection::{Class, Rejection};
 use crate::view::{Scope, View};
 
 /// True if [`salvage_job`] has work to do. Scope: the job ([`Scope::and_job`]).
@@ -112,13 +112,13 @@ fn placeholder(view: &View, cancel: &Cancel) -> Result<Job, Rejection> {
         let pin = view.readable(&key)?;
         trigger = trigger.or_else(|| pin.as_ref().map(|pin| pin.trigger.clone()));
         packages
-            .push(PackageRef { unit: key.unit, op: pin.map_or_else(|| UNKNOWN.into(), |pin| pin.value.op) });
+            .push(PackageRef { id: key.package, op: pin.map_or_else(|| UNKNOWN.into(), |pin| pin.value.op) });
     }
     let run = run.map(|(_, run)| run.value);
     let program = match (packages.pop(), &run) {
         (Some(package), _) => package,
         (None, Some(run)) => run.program.clone(),
-        (None, None) => PackageRef { unit: UnitId::new(UNKNOWN, "0")?, op: UNKNOWN.into() },
+        (None, None) => PackageRef { id: PackageId::new(UNKNOWN, "0")?, op: UNKNOWN.into() },
     };
     let slots = owner.as_ref().map_or(1, |owner| owner.slots);
     let spec = JobSpec {

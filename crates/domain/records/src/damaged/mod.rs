@@ -14,7 +14,7 @@ pub use self::job::{is_job_damaged, job_scope, salvage_job};
 pub use self::package::salvage_package;
 pub use self::run::{is_run_damaged, run_scope, salvage_run};
 use crate::plan::{Plan, TxnBuilder};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// Stands in for a name or an operation id that no other record holds.

@@ -5,7 +5,7 @@ use crate::keys::{JobKey, RunKey, RunOwnerKey, RunTokenKey};
 use crate::names::{JobId, TriggerId};
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{RunToken, TokenEnd};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::runs::Delete;
 use crate::view::{Scope, View};
 

@@ -21,7 +21,7 @@ use crate::record::{
     Deployment, DeploymentPolicy, Generation, GenerationVerdict, Goal, JobPhase, Pin, RunTemplate,
     SavedState, StartFrom,
 };
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::runs::template::{Difference, between, run_fields};
 use crate::view::{Scope, View};
 
@@ -154,7 +154,7 @@ pub fn change_scope(request: &ChangeRequest, known: Option<&Deployment>) -> Scop
     let holder = known.map_or_else(|| new_record(request).pin_holder(), Deployment::pin_holder);
     let desired = known.and_then(|record| record.generation(record.desired)).map(|it| it.run.packages());
     for package in desired.into_iter().flatten() {
-        scope = scope.and_key(&PinKey::new(&package.unit, &holder));
+        scope = scope.and_key(&PinKey::new(&package.id, &holder));
     }
     run.add_packages(scope, &holder)
 }
@@ -207,8 +207,8 @@ pub fn change(view: &View, request: &ChangeRequest) -> Result<Plan<Changed>, Rej
     {
         txn = desired.run.pin(view, txn, &holder, &request.name)?;
     }
-    for unit in stored.map(|stored| stored.pinned()).unwrap_or_default().difference(&record.pinned()) {
-        txn = txn.delete(&PinKey::new(unit, &holder));
+    for package in stored.map(|stored| stored.pinned()).unwrap_or_default().difference(&record.pinned()) {
+        txn = txn.delete(&PinKey::new(package, &holder));
     }
     Ok(txn.returning(changed))
 }

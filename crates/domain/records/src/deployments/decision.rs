@@ -6,7 +6,7 @@ use kv_client::Stored;
 
 use super::timers::Moment;
 use crate::jobs::Unplaceable;
-use crate::names::{JobId, UnitId};
+use crate::names::{JobId, PackageId};
 use crate::record::{Job, SavedState, TimeLimit, display_wait_reason};
 use crate::runs::{Admission, graph_too_large, missing_secret};
 
@@ -145,7 +145,7 @@ pub(super) struct Obstruction {
 
 /// What keeps the desired generation from starting.
 pub(super) enum Obstacle {
-    PackageRemoved(UnitId),
+    PackageRemoved(PackageId),
     NoSecret(String),
     /// The owner may not use a secret or a package, for this reason.
     NoRight(String),
@@ -167,8 +167,8 @@ pub(super) enum Obstacle {
 impl Obstacle {
     pub(crate) fn describe(&self, deployment: &str, generation: u32) -> String {
         match self {
-            Self::PackageRemoved(unit) => {
-                format!("package {unit} was removed by force: apply the deployment again")
+            Self::PackageRemoved(package) => {
+                format!("package {package} was removed by force: apply the deployment again")
             }
             Self::NoSecret(name) => missing_secret(name),
             Self::NoRight(reason) => reason.clone(),

@@ -11,7 +11,7 @@ use super::validate::{DEPLOYMENT_LABEL, is_stateful};
 use crate::index::Facet;
 use crate::keys::{JobIndexKey, JobKey};
 use crate::record::{Deployment, DeploymentPolicy, Job, RunTemplate, StartFrom};
-use crate::refusal::{Class, Rejection};
+use crate::rejection::{Class, Rejection};
 
 /// The ended jobs that are searched. Each job of a stateful deployment has state or names some, so a few are enough.
 const MAX_EARLIER_JOBS: i64 = 32;

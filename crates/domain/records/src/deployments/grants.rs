@@ -10,7 +10,7 @@ use crate::jobs::NEWEST_STATE;
 use crate::keys::JobKey;
 use crate::names::JobId;
 use crate::record::{Deployment, Goal, SavedState, StartFrom, UpgradeMode};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// The state that an application is to start from, which a dispatcher checks before it stores the request.

@@ -9,7 +9,7 @@ use crate::jobs::NEWEST_STATE;
 use crate::keys::{DeploymentKey, JobKey};
 use crate::names::JobId;
 use crate::record::{Goal, Job, SavedState, StateCheck};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::runs::{Admission, Trial};
 use crate::view::View;
 

@@ -5,7 +5,7 @@
 
 use crate::names::{JobId, TriggerId};
 use crate::record::{Deployment, StartFrom};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 
 /// Returns the trigger id and the job id of the deployment's next run.
 pub(super) fn next(name: &str, record: &Deployment) -> Result<(TriggerId, JobId), Rejection> {

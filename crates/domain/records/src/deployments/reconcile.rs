@@ -12,7 +12,7 @@ use crate::nodes;
 use crate::owner_rights::OwnerRights;
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{CurrentJob, Deployment, DeploymentEvent, Generation, Job};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::{Scope, View};
 
 /// The most decisions in one step. An upgrade has at most two preparations, and another decision follows each.
@@ -79,8 +79,10 @@ pub fn step(
     if is_deleted {
         draft.info("deleted");
         let holder = stored.pin_holder();
-        txn =
-            stored.pinned().iter().fold(txn.delete(key), |txn, unit| txn.delete(&PinKey::new(unit, &holder)));
+        txn = stored
+            .pinned()
+            .iter()
+            .fold(txn.delete(key), |txn, package| txn.delete(&PinKey::new(package, &holder)));
     } else if draft.record.current.is_none() && draft.record.desired == stored.desired {
         txn = start(&mut draft)?;
     }

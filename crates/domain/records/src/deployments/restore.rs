@@ -4,7 +4,7 @@ use crate::jobs::NEWEST_STATE;
 use crate::keys::DeploymentKey;
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Attempt, Deployment, Generation, JobPhase, RESTORED, SavedState};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// Records that the store was restored from a snapshot, after which the deployment may have moved on to newer state.

@@ -7,7 +7,7 @@ use crate::record::{
     Autoscale, AutoscaleMode, CurrentJob, Deployment, DeploymentPolicy, Generation, JobScaling, JobSpec,
     RunTemplate, ScalingStatus, keep_last,
 };
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::runs::template::run_fields;
 
 /// Flink's limit on the parallelism.

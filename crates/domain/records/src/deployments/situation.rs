@@ -13,7 +13,7 @@ use crate::record::{
     Deployment, Generation, Goal, Job, Membership, NextJob, Problem, ProblemKind, RestoreMode, SavedState,
     StatePolicy,
 };
-use crate::refusal::{Class, Rejection};
+use crate::rejection::{Class, Rejection};
 use crate::runs::Admission;
 use crate::view::View;
 

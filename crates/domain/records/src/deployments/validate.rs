@@ -8,7 +8,7 @@ use crate::record::{
     Autoscale, Deployment, DeploymentPolicy, Job, RestoreMode, RunOptions, RunTemplate, TimeLimit,
     UpgradeMode,
 };
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::runs::check_template_name;
 use crate::view::View;
 

@@ -11,7 +11,7 @@ use crate::names::JobId;
 use crate::nodes;
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Fence, JobOwner, NodeRef};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// The longest TTL of a fence with witnesses.
@@ -87,7 +87,7 @@ fn end_epoch(view: &View, job: &JobId, read: &Stored<JobOwner>) -> Result<Plan<b
     let mut uses = BTreeSet::new();
     if let Some(job_record) = view.readable(&JobKey::new(job))? {
         uses.extend(
-            job_record.packages().map(|package| UseKey::new(&package.unit, &read.node, &job.to_string())),
+            job_record.packages().map(|package| UseKey::new(&package.id, &read.node, &job.to_string())),
         );
     }
     Ok(uses

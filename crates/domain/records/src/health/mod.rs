@@ -18,7 +18,7 @@ pub use self::overload::overloaded;
 pub use self::quorum::Quorum;
 pub use self::reasons::of_clocks;
 use crate::keys::{FrozenKey, NodeSeenKey};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::{Scope, View};
 
 /// The most reasons of one kind that are listed. One further reason counts the rest.
@@ -71,7 +71,8 @@ pub enum ReasonKind {
     /// A dispatcher or a node left without a clean stop.
     NodeLost,
     /// Dispatchers are registered, but no node is.
-    NoServerNode,
+    #[serde(rename = "no-server-node")]
+    NoLiveNode,
     /// No live node has an intact copy of a package.
     PackageLost,
     /// Nodes cannot reach their Flink cluster.

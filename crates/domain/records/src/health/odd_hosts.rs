@@ -7,7 +7,7 @@ use super::settings::of_settings;
 use super::{Observed, Reason, ReasonKind};
 use crate::keys::NodeKey;
 use crate::record::Fault;
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::version::too_old;
 use crate::view::View;
 

@@ -5,7 +5,7 @@
 use super::reasons::bounded;
 use super::{Observed, Reason, ReasonKind};
 use crate::keys::NodeKey;
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// Returns a reason for each overloaded process. Without a view it knows only the replicas. Scope: the nodes.

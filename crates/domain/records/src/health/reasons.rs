@@ -9,13 +9,13 @@ use std::collections::BTreeMap;
 use cluster_clock::Agreement;
 
 use super::{Alarm, MAX_REASONS_PER_KIND, Observed, Quorum, Reason, ReasonKind};
-use crate::frozen::refuse_if_frozen;
+use crate::frozen::reject_if_frozen;
 use crate::keys::NodeKey;
 use crate::nodes;
 use crate::nodes::failing::FailingReconcilers;
 use crate::packages::packages;
 use crate::record::Role;
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::time::rfc3339;
 use crate::view::View;
 
@@ -79,7 +79,7 @@ pub fn of_clocks(clocks: &Agreement) -> Vec<Reason> {
 
 pub(super) fn of_nodes(observed: &Observed, view: &View) -> Result<Vec<Reason>, Rejection> {
     // No process can register in a frozen cluster, so their absence is no further reason.
-    if let Err(frozen) = refuse_if_frozen(view) {
+    if let Err(frozen) = reject_if_frozen(view) {
         return Ok(vec![general(ReasonKind::Frozen, frozen.text)]);
     }
     let lost = nodes::departed(view)?.into_iter().filter(|(_, seen)| !seen.stopped).map(|(node, seen)| {
@@ -104,9 +104,9 @@ pub(super) fn of_nodes(observed: &Observed, view: &View) -> Result<Vec<Reason>, 
         Some((key.node.clone(), text))
     });
     reasons.extend(bounded(ReasonKind::NodeDiskFull, full, "nodes have a full disk"));
-    if !live.is_empty() && !live.iter().any(|(_, node)| node.is_server()) {
+    if !live.is_empty() && !live.iter().any(|(_, node)| node.runs_jobs()) {
         let text = "no node is alive: start a jobmaster or set single.enable=false";
-        reasons.push(general(ReasonKind::NoServerNode, text.to_owned()));
+        reasons.push(general(ReasonKind::NoLiveNode, text.to_owned()));
     }
     Ok(reasons)
 }
@@ -121,7 +121,7 @@ pub(super) fn of_reconcilers(observed: &Observed, view: &View) -> Vec<Reason> {
 }
 
 pub(super) fn of_packages(view: &View) -> Result<Vec<Reason>, Rejection> {
-    if refuse_if_frozen(view).is_err() {
+    if reject_if_frozen(view).is_err() {
         return Ok(Vec::new());
     }
     let lost = packages(view)?.into_iter().filter(|package| package.status == "LOST").map(|package| {
@@ -130,9 +130,9 @@ pub(super) fn of_packages(view: &View) -> Result<Vec<Reason>, Rejection> {
             Some(node) => format!("start a node that has one, such as {node}"),
             None => "restore it with metactl icp create or import".to_owned(),
         };
-        let unit = format!("{}:{}", package.name, package.version);
-        let text = format!("package {unit} is LOST: no live node has an intact copy; {remedy}");
-        (unit, text)
+        let package_id = format!("{}:{}", package.name, package.version);
+        let text = format!("package {package_id} is LOST: no live node has an intact copy; {remedy}");
+        (package_id, text)
     });
     Ok(bounded(ReasonKind::PackageLost, lost, "packages are LOST: see metactl icp list"))
 }

@@ -13,7 +13,7 @@ use super::{Observed, Reason, ReasonKind};
 use crate::keys::{NodeKey, NodeSeenKey};
 use crate::nodes::departed;
 use crate::record::{Node, Settings};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// A registration has this setting in a field of its own.

@@ -8,7 +8,7 @@ use crate::keys::{JobKey, JobOutputKey};
 use crate::names::JobId;
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Attempt, OutputTail};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::{Scope, View};
 
 /// The number of slots for the attempts after the first.

@@ -7,7 +7,7 @@ use crate::keys::{JobKey, JobRepeatKey};
 use crate::names::{JobId, TriggerId};
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Job, Repeat, Repeats};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// A request that was answered with an earlier admission.

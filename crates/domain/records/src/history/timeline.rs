@@ -7,7 +7,7 @@ use crate::names::JobId;
 use crate::ownership::Owned as _;
 use crate::record::jobs::log::{AttemptEnd, Entry, Log};
 use crate::record::{Attempt, Engine, Exit, ExitClass, Job, JobState, Repeats, display_wait_reason};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::{Scope, View};
 
 /// Returns the scope of [`timeline()`].

@@ -9,7 +9,7 @@ use super::{NewestFirst, facets};
 use crate::keys::{JobAssignedKey, JobIndexKey, JobKey, JobLiveKey, RunIndexKey, RunKey, RunLiveKey};
 use crate::names::{JobId, TriggerId};
 use crate::record::{IndexEntry, Job, Phase, Run};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// The keys of a record's entries, each with its lease.

@@ -21,7 +21,7 @@ use crate::keys::{
     IndexStatusKey, JobAssignedKey, JobIndexKey, JobKey, JobLiveKey, RunIndexKey, RunKey, RunLiveKey,
 };
 use crate::plan::{Failure, MAX_REPLANS, commit};
-use crate::refusal::Class;
+use crate::rejection::Class;
 use crate::scan::{KeyScan, count};
 use crate::view::{Scope, View};
 
@@ -164,7 +164,7 @@ impl Indexer {
                     Ok(done) => self.checked.repaired += done.result,
                     // A record has changed, and now calls for an entry outside the scope. If reading the
                     // records again has led to the same scope, that was not the cause.
-                    Err(Failure::Refused(rejection))
+                    Err(Failure::Rejected(rejection))
                         if rejection.class == Class::Internal && !insufficient.contains(&batch.read) =>
                     {
                         insufficient.push(batch.read);

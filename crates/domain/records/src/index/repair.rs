@@ -9,7 +9,7 @@ use super::entries::{RawKey, Subject};
 use crate::keys::IndexStatusKey;
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::IndexEntry;
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// Makes entries match their records, and returns the number of records whose entries it changed.

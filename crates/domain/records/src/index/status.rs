@@ -1,7 +1,7 @@
 //! Decides whether the indexes are complete.
 
 use crate::keys::IndexStatusKey;
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// True if a reader may rely on the indexes. Scope: [`crate::Scope::index_status`].

@@ -2,7 +2,7 @@
 
 use super::Findings;
 use crate::keys::{DeploymentKey, JobKey};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// I20: a deployment has the generations that it names, and its only active job is its current one, besides held ones.

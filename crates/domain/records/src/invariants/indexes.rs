@@ -8,7 +8,7 @@ use reserved_keys::{Class, prefixes};
 use super::Findings;
 use crate::index::{RawKey, Subject, is_trusted};
 use crate::keys::{JobKey, RunKey};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// I19: while the indexes are trusted, their entries and the entries' leases are those that the records call for.

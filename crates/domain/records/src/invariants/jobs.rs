@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use super::Findings;
 use crate::jobs::is_kept;
-use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, NodeKey, PinKey, UnitKey, UseKey};
+use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, NodeKey, PackageKey, PinKey, UseKey};
 use crate::nodes;
-use crate::record::{Attempt, Job, JobRole, NodeRef, OnLostStore, PackageRef, Resources, UnitState};
-use crate::refusal::Rejection;
+use crate::record::{Attempt, Job, JobRole, NodeRef, OnLostStore, PackageRef, PackageState, Resources};
+use crate::rejection::Rejection;
 use crate::view::View;
 
 fn has_consistent_exit(job: &Job) -> bool {
@@ -40,8 +40,10 @@ pub(super) fn has_ended_soundly(job: &Job) -> bool {
 
 /// True if the package was removed by force or has been replaced.
 fn is_removed_or_replaced(view: &View, package: &PackageRef) -> Result<bool, Rejection> {
-    let unit = view.get(&UnitKey::new(&package.unit))?;
-    Ok(unit.is_none_or(|unit| unit.op != package.op || unit.state == UnitState::Purging))
+    let package_record = view.get(&PackageKey::new(&package.id))?;
+    Ok(package_record.is_none_or(|package_record| {
+        package_record.op != package.op || package_record.state == PackageState::Purging
+    }))
 }
 
 /// I6: an active job has pinned each of its packages, except those removed by force.
@@ -51,10 +53,10 @@ pub(super) fn pinned(view: &View, found: &mut Findings) -> Result<(), Rejection>
             continue;
         }
         for package in job.packages() {
-            let pin = or_skip!(view.get(&PinKey::new(&package.unit, &key.job)));
+            let pin = or_skip!(view.get(&PinKey::new(&package.id, &key.job)));
             if pin.is_none_or(|pin| pin.op != package.op) && !or_skip!(is_removed_or_replaced(view, package))
             {
-                found.note(&key, format!("has not pinned {}", package.unit));
+                found.note(&key, format!("has not pinned {}", package.id));
             }
         }
     }
@@ -182,11 +184,11 @@ pub(super) fn uses(view: &View, found: &mut Findings) -> Result<(), Rejection> {
             continue;
         }
         for package in job.packages() {
-            let held = or_skip!(view.get(&UseKey::new(&package.unit, &owner.node, &key.job.to_string())));
+            let held = or_skip!(view.get(&UseKey::new(&package.id, &owner.node, &key.job.to_string())));
             if held.is_none_or(|held| held.op != package.op)
                 && !or_skip!(is_removed_or_replaced(view, package))
             {
-                found.note(&key, format!("runs on {} without a use record", package.unit));
+                found.note(&key, format!("runs on {} without a use record", package.id));
             }
         }
     }

@@ -4,24 +4,25 @@ use std::collections::BTreeMap;
 
 use super::Findings;
 use crate::keys::{
-    CopyKey, DeploymentKey, JobKey, ManifestKey, NameKey, NodeKey, PinKey, ScheduleKey, UnitKey, UseKey,
+    CopyKey, DeploymentKey, JobKey, ManifestKey, NameKey, NodeKey, PackageKey, PinKey, ScheduleKey, UseKey,
 };
-use crate::record::{Schedule, UnitState};
-use crate::refusal::Rejection;
+use crate::record::{PackageState, Schedule};
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// I2: every package has a name record with its exact spelling, and every name record has a package.
 pub(super) fn names(view: &View, found: &mut Findings) -> Result<(), Rejection> {
-    let units = view.keys::<UnitKey>()?;
-    for key in &units {
-        match or_skip!(view.get(&NameKey::of(&key.unit.name))) {
-            Some(held) if held.name == key.unit.name => {}
+    let packages = view.keys::<PackageKey>()?;
+    for key in &packages {
+        match or_skip!(view.get(&NameKey::of(&key.package.name))) {
+            Some(held) if held.name == key.package.name => {}
             Some(held) => found.note(key, format!("its name is reserved with the spelling {}", held.name)),
             None => found.note(key, "its name record is missing"),
         }
     }
     for (key, held) in view.all::<NameKey>()? {
-        if NameKey::of(&held.name) != key || !units.iter().any(|unit| unit.unit.name == held.name) {
+        if NameKey::of(&held.name) != key || !packages.iter().any(|package| package.package.name == held.name)
+        {
             found.note(&key, format!("reserves the name {}, but no package has that name", held.name));
         }
     }
@@ -31,10 +32,10 @@ pub(super) fn names(view: &View, found: &mut Findings) -> Result<(), Rejection> 
 /// I3: a copy belongs to a package with the same operation id.
 pub(super) fn copies(view: &View, found: &mut Findings) -> Result<(), Rejection> {
     for (key, copy) in view.all::<CopyKey>()? {
-        match or_skip!(view.get(&UnitKey::new(&key.unit))) {
-            Some(unit) if unit.op == copy.op => {}
-            Some(unit) => {
-                found.note(&key, format!("has operation id {}, but its package has {}", copy.op, unit.op))
+        match or_skip!(view.get(&PackageKey::new(&key.package))) {
+            Some(package) if package.op == copy.op => {}
+            Some(package) => {
+                found.note(&key, format!("has operation id {}, but its package has {}", copy.op, package.op))
             }
             None => found.note(&key, "its package does not exist"),
         }
@@ -46,7 +47,7 @@ pub(super) fn copies(view: &View, found: &mut Findings) -> Result<(), Rejection>
 /// the registration while the node's process restarts.
 pub(super) fn uses(view: &View, found: &mut Findings) -> Result<(), Rejection> {
     for (key, held) in view.all::<UseKey>()? {
-        if or_skip!(view.get(&UnitKey::new(&key.unit))).is_none_or(|unit| unit.op != held.op) {
+        if or_skip!(view.get(&PackageKey::new(&key.package))).is_none_or(|package| package.op != held.op) {
             found.note(&key, "its package was removed or replaced");
         }
         let node = or_skip!(view.get(&NodeKey::new(&key.node)));
@@ -74,15 +75,15 @@ pub(super) fn pins(view: &View, found: &mut Findings) -> Result<(), Rejection> {
     }
     for (key, pin) in view.all::<PinKey>()? {
         let job = or_skip!(view.get(&JobKey::new(&key.job))).filter(|job| !job.state.is_terminal());
-        let lists = |package: &crate::record::PackageRef| package.unit == key.unit && package.op == pin.op;
+        let lists = |package: &crate::record::PackageRef| package.id == key.package && package.op == pin.op;
         let is_held = unreadable.contains(&key.job)
-            || pinned.get(&key.job).is_some_and(|units| units.contains(&key.unit));
+            || pinned.get(&key.job).is_some_and(|packages| packages.contains(&key.package));
         if !is_held && !job.is_some_and(|job| job.packages().any(lists)) {
             found.note(&key, "no active job uses this pin");
         }
-        let holds = |state| matches!(state, UnitState::Ready | UnitState::Removing);
-        if !or_skip!(view.get(&UnitKey::new(&key.unit)))
-            .is_some_and(|unit| unit.op == pin.op && holds(unit.state))
+        let holds = |state| matches!(state, PackageState::Ready | PackageState::Removing);
+        if !or_skip!(view.get(&PackageKey::new(&key.package)))
+            .is_some_and(|package_record| package_record.op == pin.op && holds(package_record.state))
         {
             found.note(&key, "the package is neither READY nor REMOVING under the pin's operation id");
         }
@@ -92,26 +93,26 @@ pub(super) fn pins(view: &View, found: &mut Findings) -> Result<(), Rejection> {
 
 /// I14: a READY package has a manifest, and manifests and packages refer to each other.
 pub(super) fn manifests(view: &View, found: &mut Findings) -> Result<(), Rejection> {
-    for (key, unit) in view.all::<UnitKey>()? {
-        let Some(digest) = &unit.manifest else {
-            if matches!(unit.state, UnitState::Ready | UnitState::Removing) {
+    for (key, package) in view.all::<PackageKey>()? {
+        let Some(digest) = &package.manifest else {
+            if matches!(package.state, PackageState::Ready | PackageState::Removing) {
                 found.note(&key, "is READY or REMOVING, but has no manifest");
             }
             continue;
         };
         let manifest = or_skip!(view.get(&ManifestKey { digest: digest.clone() }));
-        if !manifest.is_some_and(|manifest| manifest.holders.contains(&key.unit.to_string())) {
+        if !manifest.is_some_and(|manifest| manifest.holders.contains(&key.package.to_string())) {
             found.note(&key, format!("manifest {digest} is missing or does not list this package"));
         }
     }
     for (key, manifest) in view.all::<ManifestKey>()? {
         for holder in &manifest.holders {
-            let Ok(unit) = holder.parse() else {
+            let Ok(package) = holder.parse() else {
                 found.note(&key, format!("lists {holder}, which is not a valid package id"));
                 continue;
             };
-            let unit = or_skip!(view.get(&UnitKey { unit }));
-            if unit.is_none_or(|unit| unit.manifest.as_ref() != Some(&key.digest)) {
+            let package = or_skip!(view.get(&PackageKey { package }));
+            if package.is_none_or(|package| package.manifest.as_ref() != Some(&key.digest)) {
                 found.note(&key, format!("lists {holder}, which does not refer to this manifest"));
             }
         }

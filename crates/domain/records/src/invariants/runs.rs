@@ -3,7 +3,7 @@
 use super::Findings;
 use crate::keys::{JobKey, NodeKey, RunKey, RunOwnerKey, RunTokenKey};
 use crate::record::{Phase, TokenEnd};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// I7: a trigger id has created only the job that its run names.

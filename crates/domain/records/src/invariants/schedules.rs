@@ -2,7 +2,7 @@
 
 use super::Findings;
 use crate::keys::ScheduleKey;
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// I21: a schedule has a valid timetable, and its next due time is later than the last one that it has handled.

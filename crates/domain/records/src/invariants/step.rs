@@ -3,10 +3,10 @@
 use kv_client::TypedKey;
 
 use super::Violation;
-use crate::keys::{JobKey, JobOwnerKey, RunKey, UnitKey};
+use crate::keys::{JobKey, JobOwnerKey, PackageKey, RunKey};
 use crate::packages::held_by;
-use crate::record::{Job, OnLostStore, UnitState};
-use crate::refusal::Rejection;
+use crate::record::{Job, OnLostStore, PackageState};
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// Returns the violations of these rules by the transaction that turned `before` into `after`:
@@ -39,10 +39,12 @@ fn is_changed(before: &View, after: &View, key: &impl TypedKey) -> bool {
 
 /// Parses only the records that the step changed: no other can break a rule, and tests check every step of long histories.
 fn check(before: &View, after: &View, found: &mut Vec<Violation>) -> Result<(), Rejection> {
-    for (key, was) in before.selected(UnitKey::PREFIX, &|key: &UnitKey| is_changed(before, after, key))? {
+    for (key, was) in
+        before.selected(PackageKey::PREFIX, &|key: &PackageKey| is_changed(before, after, key))?
+    {
         if let Some(is) = after.get(&key)?.filter(|is| is.op == was.op && is.state < was.state) {
-            let is_taken_back = (was.state, is.state) == (UnitState::Removing, UnitState::Ready);
-            if !is_taken_back || held_by(before, &key.unit)?.is_empty() {
+            let is_taken_back = (was.state, is.state) == (PackageState::Removing, PackageState::Ready);
+            if !is_taken_back || held_by(before, &key.package)?.is_empty() {
                 note(found, "S1", &key, "its state moved backward");
             }
         }

@@ -11,7 +11,7 @@ use crate::keys::{JobCancelKey, JobKey, JobOwnerKey};
 use crate::names::JobId;
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{CancelIntent, Job, JobState};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// The reason of a job that `job kill` has ended.

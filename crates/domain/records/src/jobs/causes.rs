@@ -72,7 +72,7 @@ impl Exit {
                 ExitClass::OutcomeUnknown
                     | ExitClass::EngineForgot
                     | ExitClass::Restored
-                    | ExitClass::RecoveryRefused
+                    | ExitClass::RecoveryRejected
             )
         )
     }

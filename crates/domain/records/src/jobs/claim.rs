@@ -3,13 +3,13 @@
 
 use kv_types::{LeaseId, Revision};
 
-use super::placement::{Server, Shape};
+use super::placement::{LiveNode, Shape};
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, NodeDrainKey, NodeKey};
 use crate::names::JobId;
 use crate::nodes;
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Job, JobOwner, NodeRef, Resources};
-use crate::refusal::{Class, Rejection};
+use crate::rejection::{Class, Rejection};
 use crate::view::View;
 
 /// True if `me` may try to claim the job: it is placed there and has not ended.
@@ -45,8 +45,8 @@ pub fn claim(
     if !is_placed_on(&found, me) {
         return Err(Rejection::fenced(format!("job {job} is not placed on node {}", me.node)));
     }
-    let (shape, server) = (Shape::of(&found), Server::new(me.clone(), &node, false));
-    if !server.capabilities.covers(&shape.capabilities) {
+    let (shape, live_node) = (Shape::of(&found), LiveNode::new(me.clone(), &node, false));
+    if !live_node.capabilities.covers(&shape.capabilities) {
         let text = format!(
             "job {job} requires the capabilities {}; node {} lacks some",
             shape.capabilities, me.node
@@ -54,7 +54,7 @@ pub fn claim(
         return Err(Rejection::new(Class::NotYet, text));
     }
     // The fault may be newer than the placement. A dispatcher moves a job that is not claimed.
-    if let Some(fault) = server.fault_for(&shape) {
+    if let Some(fault) = live_node.fault_for(&shape) {
         return Err(Rejection::not_yet(fault));
     }
     let drain = NodeDrainKey::new(&me.node);
@@ -65,14 +65,14 @@ pub fn claim(
     if view.get(&cancel)?.is_some() {
         return Err(Rejection::wrong_state(format!("job {job} is being cancelled")));
     }
-    let free = server.capacity.minus(taken);
+    let free = live_node.capacity.minus(taken);
     if !shape.demand.fits_in(free) {
         return Err(Rejection::not_yet(format!(
             "job {job} needs {}, but this node has {free} free",
             shape.demand
         )));
     }
-    if !server.has_labels(&shape) || !server.allows_memory(&shape) {
+    if !live_node.has_labels(&shape) || !live_node.allows_memory(&shape) {
         return Err(Rejection::not_yet(format!(
             "node {} lacks a label of job {job}, or limits its memory",
             me.node

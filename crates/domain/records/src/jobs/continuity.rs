@@ -183,7 +183,7 @@ impl Job {
         let text = format!("it has lost its JobManager, and {reason}");
         Some((
             JobState::Failed,
-            Exit { class: Some(ExitClass::RecoveryRefused.to_string()), text, ..Exit::default() },
+            Exit { class: Some(ExitClass::RecoveryRejected.to_string()), text, ..Exit::default() },
         ))
     }
 

@@ -14,7 +14,7 @@ use crate::keys::{DeadTaskManagerKey, JobCancelKey, JobKey, JobOwnerKey, NodeKey
 use crate::names::JobId;
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{ExitClass, IndexEntry, Job, JobRole, JobState, NodeRef, Placed};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::time::Now;
 use crate::view::View;
 
@@ -111,10 +111,10 @@ pub(crate) fn drive_on(view: &View, fleet: &mut Fleet, request: &Drive, now: Now
         return Ok(Step::already(Driven::Pausing));
     }
     let shape = Shape::of(&found);
-    if let Some(server) =
+    if let Some(node) =
         fleet.placed_on(&found, &shape).filter(|it| request.give_up_on.as_ref() != Some(&it.id))
     {
-        return Ok(Step::already(Driven::Placed(server.id.clone())));
+        return Ok(Step::already(Driven::Placed(node.id.clone())));
     }
     let last_resort: Vec<NodeRef> = found.unfit.iter().chain(&request.give_up_on).cloned().collect();
     Ok(match fleet.choose(&shape, &request.job, &last_resort, |_| true) {

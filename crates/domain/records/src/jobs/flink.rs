@@ -8,7 +8,7 @@ use super::owner::update;
 use crate::names::JobId;
 use crate::plan::Plan;
 use crate::record::{Exit, Job, JobRole, JobState, Problem};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 impl Job {

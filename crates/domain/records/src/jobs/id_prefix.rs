@@ -8,7 +8,7 @@ use kv_types::{KeyRange, RangeRequest};
 
 use crate::keys::JobKey;
 use crate::names::JobId;
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 
 /// The first 1 to 32 digits of a job id, in lower case.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -17,7 +17,7 @@ use crate::names::JobId;
 use crate::nodes;
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{JobOwner, NodeRef, OnLostStore};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// The key that selects [`OnLostStore`], in a run's and in a dispatcher's configuration.

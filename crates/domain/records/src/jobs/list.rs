@@ -9,7 +9,7 @@ use super::Orphan;
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey};
 use crate::names::JobId;
 use crate::record::{Job, JobState, NodeRef};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// A job joined with its owner.

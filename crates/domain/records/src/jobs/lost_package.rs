@@ -2,7 +2,7 @@
 
 use crate::packages::Sites;
 use crate::record::Job;
-use crate::refusal::{Class, Rejection};
+use crate::rejection::{Class, Rejection};
 use crate::view::View;
 
 /// Returns the wait reason for the first of the job's packages that has no usable copy.
@@ -15,7 +15,7 @@ pub(crate) fn lost_package(view: &View, job: &Job) -> Result<Option<String>, Rej
     }
     for package in job.packages() {
         // The nodes are not parsed, because they only tell DEGRADED from READY.
-        let status = match Sites::default().status(view, &package.unit) {
+        let status = match Sites::default().status(view, &package.id) {
             // The node reports a package that was removed by force or is unreadable.
             Err(rejection) if matches!(rejection.class, Class::NotFound | Class::Unreadable) => continue,
             status => status?,
@@ -25,7 +25,7 @@ pub(crate) fn lost_package(view: &View, job: &Job) -> Result<Option<String>, Rej
         if !is_held && status.op == package.op && status.status != "PURGING" {
             return Ok(Some(format!(
                 "no live node has package {}: start a node that has it, upload the same files again, or cancel the job",
-                package.unit
+                package.id
             )));
         }
     }

@@ -6,7 +6,7 @@ use crate::keys::{JobOwnerKey, NodeKey};
 use crate::names::JobId;
 use crate::nodes;
 use crate::record::{Fence, Job, JobState, Witness};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// A job that has a fence, and whose work directory has no registered process. It displays as the job's wait reason.

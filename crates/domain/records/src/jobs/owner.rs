@@ -12,7 +12,7 @@ use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, UseKey};
 use crate::names::JobId;
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Attempt, FailedOn, Job, JobOwner, JobRole, JobState, NodeRef, OnLostStore, Usage};
-use crate::refusal::{Class, Rejection};
+use crate::rejection::{Class, Rejection};
 use crate::time::Now;
 use crate::view::View;
 
@@ -280,20 +280,17 @@ impl Owned {
     /// Returns the owner's preconditions, plus one for the job's use of each package on the owner's node.
     pub(crate) fn packages_in_use(&self, view: &View, job: &JobId) -> Result<TxnBuilder, Rejection> {
         let packages: BTreeMap<_, _> =
-            self.found.packages().map(|package| (package.unit.clone(), package)).collect();
+            self.found.packages().map(|package| (package.id.clone(), package)).collect();
         let mut txn = self.txn();
         for package in packages.into_values() {
-            let key = UseKey::new(&package.unit, &self.owner.node, &job.to_string());
+            let key = UseKey::new(&package.id, &self.owner.node, &job.to_string());
             let held = view.get(&key)?;
             let held =
                 held.filter(|held| held.op == package.op && held.incarnation == self.owner.incarnation);
             let Some(held) = held else {
                 return Err(Rejection::new(
-                    Class::UnitNotReady,
-                    format!(
-                        "package {} is not in use by job {job} on node {}",
-                        package.unit, self.owner.node
-                    ),
+                    Class::PackageNotReady,
+                    format!("package {} is not in use by job {job} on node {}", package.id, self.owner.node),
                 ));
             };
             txn = txn.if_created_at(&key, held.create_revision);
@@ -318,7 +315,7 @@ impl Owned {
         let uses: BTreeSet<UseKey> = self
             .found
             .packages()
-            .map(|package| UseKey::new(&package.unit, &self.owner.node, &holder))
+            .map(|package| UseKey::new(&package.id, &self.owner.node, &holder))
             .collect();
         uses.iter().fold(txn, |txn, used| txn.delete(used))
     }

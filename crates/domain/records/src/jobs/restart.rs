@@ -15,7 +15,7 @@ use crate::plan::Plan;
 use crate::record::{
     Exit, ExitClass, FailedOn, Job, JobRole, JobState, QUICK_FAILURE_MS, RestartStrategy, Usage,
 };
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// A failure of main(), as the owner reports it.

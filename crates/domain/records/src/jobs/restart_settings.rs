@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::record::{Backoff, RestartStrategy};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 
 /// The key that names the strategy.
 pub const STRATEGY_TYPE: &str = "restart-strategy.type";
@@ -168,7 +168,7 @@ pub fn duration_ms(text: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::refusal::Class;
+    use crate::rejection::Class;
 
     fn map(settings: &[(&str, &str)]) -> BTreeMap<String, String> {
         settings.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
@@ -247,9 +247,9 @@ mod tests {
         ] {
             // The first of two equal keys counts.
             let settings: Vec<_> = settings.into_iter().rev().collect();
-            let refusal = of(&settings, &[]).unwrap_err();
-            assert_eq!(refusal.class, Class::BadRequest);
-            assert!(refusal.text.contains(says), "{} has no {says}", refusal.text);
+            let rejection = of(&settings, &[]).unwrap_err();
+            assert_eq!(rejection.class, Class::BadRequest);
+            assert!(rejection.text.contains(says), "{} has no {says}", rejection.text);
         }
     }
 

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::placement::{Fleet, Server};
+use super::placement::{Fleet, LiveNode};
 use crate::names::JobId;
 use crate::record::{Job, NodeRef, Resources};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// A live node's slots.
@@ -28,13 +28,13 @@ pub fn count_slots<'a>(
     jobs: impl Iterator<Item = (&'a JobId, &'a Job)>,
 ) -> Result<BTreeMap<NodeRef, NodeSlots>, Rejection> {
     let count = |amount: u64| i64::try_from(amount).unwrap_or(i64::MAX);
-    let slots = |server: Server| {
-        let closed = server.offers_no_slots();
-        let Server { id, capacity, used, has_flink, .. } = server;
+    let slots = |node: LiveNode| {
+        let closed = node.offers_no_slots();
+        let LiveNode { id, capacity, used, has_flink, .. } = node;
         let slots = u32::try_from(capacity.slots).unwrap_or(u32::MAX);
         (id, NodeSlots { slots, free: count(capacity.slots) - count(used.slots), closed, has_flink })
     };
-    Ok(Fleet::of(view, jobs)?.into_servers().map(slots).collect())
+    Ok(Fleet::of(view, jobs)?.into_nodes().map(slots).collect())
 }
 
 /// A live node's capacity, and what its jobs take of it.
@@ -60,13 +60,13 @@ pub fn count_load<'a>(
     view: &View,
     jobs: impl Iterator<Item = (&'a JobId, &'a Job)>,
 ) -> Result<BTreeMap<NodeRef, NodeLoad>, Rejection> {
-    let load = |server: Server| {
+    let load = |node: LiveNode| {
         let load = NodeLoad {
-            capacity: server.capacity,
-            used: server.used_with_standbys(),
-            closed: server.offers_no_slots(),
+            capacity: node.capacity,
+            used: node.used_with_standbys(),
+            closed: node.offers_no_slots(),
         };
-        (server.id, load)
+        (node.id, load)
     };
-    Ok(Fleet::of(view, jobs)?.into_servers().map(load).collect())
+    Ok(Fleet::of(view, jobs)?.into_nodes().map(load).collect())
 }

@@ -8,7 +8,7 @@ use crate::keys::JobKey;
 use crate::names::JobId;
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Job, SnapshotAction};
-use crate::refusal::{Class, Rejection};
+use crate::rejection::{Class, Rejection};
 use crate::view::View;
 
 const MAX_PATH_BYTES: usize = 1024;

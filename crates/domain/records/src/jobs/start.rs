@@ -4,12 +4,12 @@ use kv_types::limits::MAX_TXN_OPS;
 use kv_types::{LeaseId, Revision};
 
 use super::owner::{owned, start_attempt};
-use crate::keys::{CopyKey, NodeKey, PinKey, UnitKey};
+use crate::keys::{CopyKey, NodeKey, PackageKey, PinKey};
 use crate::names::JobId;
 use crate::packages::{BeginUse, begin_use};
 use crate::plan::Plan;
 use crate::record::{NodeRef, PackageRef};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::time::Now;
 use crate::view::{Scope, View};
 
@@ -18,11 +18,11 @@ impl Scope {
     pub fn start_with_uses(job: &JobId, packages: &[PackageRef], node: &str) -> Self {
         let name = node.to_owned();
         let scope = Self::start(job, packages, node).and_key(&NodeKey::new(&name));
-        packages.iter().fold(scope, |scope, PackageRef { unit, .. }| {
+        packages.iter().fold(scope, |scope, PackageRef { id: package, .. }| {
             scope
-                .and_key(&UnitKey::new(unit))
-                .and_key(&CopyKey::new(unit, &name))
-                .and_key(&PinKey::new(unit, job))
+                .and_key(&PackageKey::new(package))
+                .and_key(&CopyKey::new(package, &name))
+                .and_key(&PinKey::new(package, job))
         })
     }
 }
@@ -44,12 +44,12 @@ pub fn start_with_uses(
     }
     let me = NodeRef { node: owned.owner.node.clone(), incarnation: owned.owner.incarnation };
     let mut uses = Plan::already(());
-    for PackageRef { unit, op } in owned.found.packages() {
-        if view.get(&CopyKey::new(unit, &me.node))?.is_none_or(|copy| copy.incarnation != me.incarnation) {
-            return Err(Rejection::not_yet(format!("node {} has not verified package {unit}", me.node)));
+    for PackageRef { id: package, op } in owned.found.packages() {
+        if view.get(&CopyKey::new(package, &me.node))?.is_none_or(|copy| copy.incarnation != me.incarnation) {
+            return Err(Rejection::not_yet(format!("node {} has not verified package {package}", me.node)));
         }
         let request = BeginUse {
-            unit: unit.clone(),
+            package: package.clone(),
             op: op.clone(),
             me: me.clone(),
             lease,

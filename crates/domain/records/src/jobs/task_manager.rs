@@ -10,7 +10,7 @@ use crate::record::{
     Application, Backoff, Cpus, Engine, Job, JobSpec, Memory, Pin, Resources, RestartStrategy, RunOptions,
     TaskManager,
 };
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 
 /// The most TaskManagers of an application.
 pub(crate) const MAX_TASK_MANAGERS: usize = 200;
@@ -103,7 +103,7 @@ pub(crate) fn create_task_manager(id: &JobId, job: &Job) -> TxnBuilder {
             of_job: false,
             extra: Default::default(),
         };
-        txn.put(&PinKey::new(&package.unit, id), &pin)
+        txn.put(&PinKey::new(&package.id, id), &pin)
     })
 }
 

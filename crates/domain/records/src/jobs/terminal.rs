@@ -76,7 +76,7 @@ fn write_end(
         record.created_at_ms = Some(end.now_ms);
     }
     record_history(&found.value, &mut record, end.now_ms);
-    let pins: BTreeSet<PinKey> = found.packages().map(|package| PinKey::new(&package.unit, job)).collect();
+    let pins: BTreeSet<PinKey> = found.packages().map(|package| PinKey::new(&package.id, job)).collect();
     let txn = txn.if_unchanged(&key, found).put_ended_job(job, &record, end.retention);
     let txn = pins.iter().fold(txn, |txn, pin| txn.delete(pin));
     txn.delete(&JobCancelKey::new(job))

@@ -11,7 +11,7 @@ use crate::plan::Plan;
 use crate::record::{
     Backend, Job, JobState, NewestState, SavepointFormat, SnapshotAction, Snapshots, StateSnapshot, Tracking,
 };
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// Why a stateful deployment does not accept Flink's state changelog.

@@ -17,7 +17,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_perc
 pub use self::flink_plugin::NewestStateKey;
 pub(crate) use self::flink_plugin::{DeadTaskManagerKey, JobStartKey};
 use self::index::{Facet, NewestFirst};
-use crate::names::{JobId, TriggerId, UnitId};
+use crate::names::{JobId, PackageId, TriggerId};
 use crate::record;
 
 /// The characters to escape in a segment: all but RFC 3986's unreserved set and `+`, which versions contain.
@@ -60,7 +60,7 @@ impl Part for String {
     }
 }
 
-impl Part for UnitId {
+impl Part for PackageId {
     fn write(&self, key: &mut String) {
         self.name.write(key);
         key.push('/');
@@ -68,7 +68,7 @@ impl Part for UnitId {
     }
     fn read<'a>(segments: &mut impl Iterator<Item = &'a str>) -> Option<Self> {
         let (name, version) = (String::read(segments)?, String::read(segments)?);
-        UnitId::new(&name, &version).ok()
+        PackageId::new(&name, &version).ok()
     }
 }
 
@@ -161,19 +161,19 @@ impl NameKey {
     }
 }
 
-/// Returns the prefix of one package's keys of a kind, as in `below(CopyKey::PREFIX, unit)`.
-pub fn below(prefix: &str, unit: &UnitId) -> String {
-    format!("{prefix}{}/{}/", encode_segment(&unit.name), encode_segment(&unit.version))
+/// Returns the prefix of one package's keys of a kind, as in `below(CopyKey::PREFIX, package)`.
+pub fn below(prefix: &str, package: &PackageId) -> String {
+    format!("{prefix}{}/{}/", encode_segment(&package.name), encode_segment(&package.version))
 }
 
 /// Prefix of all versions of a name.
 pub fn versions(name: &str) -> String {
-    format!("{}{}/", UnitKey::PREFIX, encode_segment(name))
+    format!("{}{}/", PackageKey::PREFIX, encode_segment(name))
 }
 
 /// Prefix of the uses of a package on one node.
-pub fn uses_on(unit: &UnitId, node: &str) -> String {
-    format!("{}{}/", below(UseKey::PREFIX, unit), encode_segment(node))
+pub fn uses_on(package: &PackageId, node: &str) -> String {
+    format!("{}{}/", below(UseKey::PREFIX, package), encode_segment(node))
 }
 
 #[cfg(test)]
@@ -187,17 +187,17 @@ mod tests {
 
     #[test]
     fn string_forms_are_pinned() {
-        let unit = UnitId::new("My.lib", "1.0+b").unwrap();
+        let package = PackageId::new("My.lib", "1.0+b").unwrap();
         let job = JobId::from_random(0xab);
         let job_text = "000000000000000000000000000000ab";
         pinned(NodeKey::new(&"n1".into()), "/node/n1");
         pinned(FrozenKey::new(&"1f".into()), "/cluster-frozen/1f");
         pinned(NodeDrainKey::new(&"n1".into()), "/node-drain/n1");
         pinned(NodeSeenKey::new(&"n1".into()), "/node-seen/n1");
-        pinned(UnitKey::new(&unit), "/icp/unit/My.lib/1.0+b");
-        pinned(CopyKey::new(&unit, &"n1".into()), "/icp/node/My.lib/1.0+b/n1");
-        pinned(UseKey::new(&unit, &"n1".into(), &"h".into()), "/icp/use/My.lib/1.0+b/n1/h");
-        pinned(PinKey::new(&unit, &job), &format!("/icp/pin/My.lib/1.0+b/{job_text}"));
+        pinned(PackageKey::new(&package), "/icp/unit/My.lib/1.0+b");
+        pinned(CopyKey::new(&package, &"n1".into()), "/icp/node/My.lib/1.0+b/n1");
+        pinned(UseKey::new(&package, &"n1".into(), &"h".into()), "/icp/use/My.lib/1.0+b/n1/h");
+        pinned(PinKey::new(&package, &job), &format!("/icp/pin/My.lib/1.0+b/{job_text}"));
         pinned(NameKey::of("My.lib"), "/icp/name/my.lib");
         pinned(ManifestKey::new(&"d".into()), "/icp/manifest/d");
         pinned(ReqKey::new(&"r/1".into()), "/icp/req/r%2F1");
@@ -258,8 +258,8 @@ mod tests {
         assert_eq!(RunKey::decode("/run/a/b"), None);
         assert_eq!(RunKey::decode("/run/%61"), None, "two forms of one key");
         assert_eq!(RunKey::decode("/run/"), None);
-        assert_eq!(UnitKey::decode("/icp/unit/a"), None);
-        assert_eq!(UnitKey::decode("/icp/unit/../1"), None);
+        assert_eq!(PackageKey::decode("/icp/unit/a"), None);
+        assert_eq!(PackageKey::decode("/icp/unit/../1"), None);
         assert_eq!(JobKey::decode("/job/AB"), None);
     }
 

@@ -6,7 +6,7 @@ mod properties;
 use std::collections::BTreeMap;
 
 use crate::record::{Capability, Engine, Job, LaunchKey, secret_reference};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 
 /// The most bytes of JVM options and system properties in one run, over all keys.
 const MAX_OPTION_BYTES: usize = 32 << 10;

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::fmt;
 use std::str::FromStr;
 
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 
 /// A row's place in a list. Positions sort the newest first, and those of one millisecond by id.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

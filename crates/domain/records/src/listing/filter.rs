@@ -4,7 +4,7 @@ use crate::audience::Audience;
 use crate::index::{Facet, facets};
 use crate::jobs::JobView;
 use crate::record::{Job, JobState, Phase};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::time::parse_rfc3339;
 
 const STATES: [JobState; 7] = [

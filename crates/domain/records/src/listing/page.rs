@@ -13,7 +13,7 @@ use super::row::Row;
 use crate::export::Export;
 use crate::invariants::{Violation, unreadable};
 use crate::keys::{NodeDrainKey, NodeKey};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// One page of a list.

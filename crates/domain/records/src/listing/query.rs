@@ -5,7 +5,7 @@ use kv_client::TypedKey as _;
 use super::cursor::Cursor;
 use super::filter::{Filter, expected, parse_label, parse_state, parse_time};
 use crate::keys::{JobKey, RunKey, encode_value};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::Scope;
 
 /// The most rows in one page, and the default.

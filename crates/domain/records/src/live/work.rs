@@ -189,7 +189,7 @@ impl Reader for CacheReader<'_> {
 fn store_error(failure: Failure) -> KvError {
     match failure {
         Failure::Store(error) => error,
-        Failure::Refused(_) | Failure::Contended => KvError::NotSent(failure.to_string()),
+        Failure::Rejected(_) | Failure::Contended => KvError::NotSent(failure.to_string()),
     }
 }
 

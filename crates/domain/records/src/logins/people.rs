@@ -6,12 +6,12 @@ use super::claims::{Account, MAX_VALUE_BYTES};
 use super::sessions::Identity;
 use super::settings::provider_key;
 use crate::keys::{
-    DeploymentKey, JarKey, JobKey, LoginRuleKey, QuotaKey, ScheduleKey, SecretKey, TokenKey, UnitKey,
+    DeploymentKey, JarKey, JobKey, LoginRuleKey, PackageKey, QuotaKey, ScheduleKey, SecretKey, TokenKey,
 };
 use crate::ownership::{Owned as _, OwnedKey};
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Attested, LoginUser, Person, ProviderSettings, UserRole};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::teams::{self, Teams};
 use crate::tokens::check_user_name;
 use crate::users::{self, Credential, FIRST_ADMIN};
@@ -37,7 +37,7 @@ pub fn first_spelling(cache: &View, name: &str) -> Result<String, Rejection> {
         || owns::<DeploymentKey>(cache, name)?
         || owns::<ScheduleKey>(cache, name)?
         || owns::<JarKey>(cache, name)?
-        || owns::<UnitKey>(cache, name)?
+        || owns::<PackageKey>(cache, name)?
         || owns::<JobKey>(cache, name)?;
     Ok(if keeps_spelling { name.to_owned() } else { lower })
 }

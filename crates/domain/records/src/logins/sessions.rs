@@ -9,7 +9,7 @@ use super::settings::provider_key;
 use crate::keys::{LoginRuleKey, SessionKey, TokenKey};
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Attested, LoginUser, RuleSettings, TimeLimit, Token, UserRole};
-use crate::refusal::{Class, Rejection};
+use crate::rejection::{Class, Rejection};
 use crate::tokens::Secret;
 use crate::users;
 use crate::view::{Found, Scope, View};

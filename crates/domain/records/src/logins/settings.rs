@@ -4,7 +4,7 @@ use super::spelling::{provider_mistake, rule_mistake};
 use crate::keys::{LoginProviderKey, LoginRuleKey};
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{LoginProvider, LoginRule, ProviderSettings, RuleSettings, TimeLimit};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::teams::check_group;
 use crate::tokens::check_user_name;
 use crate::users::{self, Credential};

@@ -30,10 +30,10 @@ use kv_client::TypedKey;
 
 pub use self::jobs::needs_its_run;
 pub(crate) use self::rights::Migrated;
-use crate::keys::{DeploymentKey, JobKey, ScheduleKey, UnitKey};
+use crate::keys::{DeploymentKey, JobKey, PackageKey, ScheduleKey};
 use crate::parsed::Changes;
 use crate::plan::Plan;
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::{Scope, View};
 
 /// The plan of a [`Step`]. Its result describes a change that an operator should review.
@@ -68,7 +68,7 @@ impl Step {
 pub struct Migrations {
     deployments: Unchecked<DeploymentKey>,
     schedules: Unchecked<ScheduleKey>,
-    packages: Unchecked<UnitKey>,
+    packages: Unchecked<PackageKey>,
     /// The jobs whose token is not verified yet. It is `None` before the first view.
     jobs: Option<HashSet<JobKey>>,
 }

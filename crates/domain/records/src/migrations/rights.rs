@@ -14,13 +14,13 @@ use std::collections::BTreeSet;
 use kv_client::TypedKey;
 
 use super::{Step, StepPlan};
-use crate::keys::{SecretGrantKey, SecretKey, UnitKey};
+use crate::keys::{PackageKey, SecretGrantKey, SecretKey};
 use crate::names::JobId;
 use crate::owner_rights::OwnerRights;
 use crate::ownership::Owned;
 use crate::plan::{Plan, TxnBuilder, put_kept, unless_stale};
 use crate::record::{Deployment, FlinkApplication, PackageRef, Schedule};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::secrets::{check_use, original_name, retired_key};
 use crate::view::{Scope, View};
 
@@ -105,7 +105,7 @@ fn scope<K: TypedKey<Value: Migrated>>(key: &K, record: &K::Value) -> Scope {
     for (rights, _) in record.runs() {
         scope = rights.add_memberships(scope);
         for package in rights.run.packages() {
-            scope = scope.and_key(&UnitKey::new(&package.unit));
+            scope = scope.and_key(&PackageKey::new(&package.id));
         }
     }
     scope.and_all::<SecretKey>().and_all::<SecretGrantKey>()

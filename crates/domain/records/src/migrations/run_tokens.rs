@@ -8,7 +8,7 @@ use crate::names::JobId;
 use crate::ownership::inherit;
 use crate::plan::{Plan, TxnBuilder, unless_stale};
 use crate::record::{Job, RunResult, RunToken, StatedRequest, TokenEnd};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::runs::hold;
 use crate::view::{Scope, View};
 

@@ -9,7 +9,7 @@ use kv_types::LeaseId;
 use crate::keys::{NodeDrainKey, NodeKey, NodeSeenKey};
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{NodeRef, NodeSeen};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::{Scope, View};
 
 /// How long a departed node is remembered.

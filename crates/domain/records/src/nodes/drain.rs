@@ -1,10 +1,10 @@
 //! Records an operator's requests to cordon or drain a node, and says what they mean for its jobs.
 
-use super::servers_line;
+use super::nodes_line;
 use crate::keys::{NodeDrainKey, NodeKey, NodeSeenKey};
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Job, JobRole, NodeDrain, Role};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::time::{Deadline, Now};
 use crate::view::View;
 
@@ -51,13 +51,13 @@ fn close(view: &View, node: &str, record: NodeDrain) -> Result<Plan<()>, Rejecti
     }
     let is_plain = terms(&record) == (false, None);
     match view.get(&NodeKey { node: node.into() })? {
-        None if (exists && is_plain) || was_server(view, node)? => {}
+        None if (exists && is_plain) || ran_jobs(view, node)? => {}
         None => {
-            let line = servers_line(view)?;
+            let line = nodes_line(view)?;
             return Err(Rejection::not_found(format!("there is no live node {node}; {line}")));
         }
-        Some(found) if !found.is_server() => {
-            let line = servers_line(view)?;
+        Some(found) if !found.runs_jobs() => {
+            let line = nodes_line(view)?;
             return Err(Rejection::wrong_state(format!(
                 "node {node} runs no jobs: nothing to drain; {line}"
             )));
@@ -67,7 +67,7 @@ fn close(view: &View, node: &str, record: NodeDrain) -> Result<Plan<()>, Rejecti
     Ok(TxnBuilder::new().if_unchanged_since(view, &key).put(&key, &record).returning(()))
 }
 
-fn was_server(view: &View, node: &str) -> Result<bool, Rejection> {
+fn ran_jobs(view: &View, node: &str) -> Result<bool, Rejection> {
     let key = NodeSeenKey { node: node.into() };
     Ok(view.knows(&key) && view.readable(&key)?.is_some_and(|seen| seen.roles.contains(&Role::Jobmaster)))
 }

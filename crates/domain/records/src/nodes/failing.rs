@@ -9,7 +9,7 @@ use super::{registration, update};
 use crate::keys::NodeKey;
 use crate::plan::Plan;
 use crate::record::NodeRef;
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::time::rfc3339;
 use crate::view::View;
 

@@ -3,7 +3,7 @@
 use super::{registration, update};
 use crate::plan::Plan;
 use crate::record::{Fault, NodeRef};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// Sets or clears one fault: see [`crate::record::Node::set_fault`]. Scope: the node.

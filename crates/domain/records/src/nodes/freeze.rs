@@ -3,11 +3,11 @@
 use kv_client::TypedKey as _;
 
 use crate::keys::FrozenKey;
-use crate::refusal::{Class, Rejection};
+use crate::rejection::{Class, Rejection};
 use crate::view::View;
 
 /// Fails with [`Class::Frozen`] if a freeze marker exists, even an unreadable one. Scope: every [`FrozenKey`].
-pub fn refuse_if_frozen(view: &View) -> Result<(), Rejection> {
+pub fn reject_if_frozen(view: &View) -> Result<(), Rejection> {
     if view.count(FrozenKey::PREFIX)? == 0 {
         return Ok(());
     }

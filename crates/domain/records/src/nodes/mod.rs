@@ -11,7 +11,7 @@ use kv_client::Stored;
 
 use crate::keys::NodeKey;
 use crate::record::{Capability, Node, NodeRef};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 pub use departures::{
@@ -58,9 +58,9 @@ pub fn live(view: &View) -> Result<Vec<(NodeRef, Stored<Node>)>, Rejection> {
 }
 
 /// Returns every registered node.
-pub fn live_servers(view: &View) -> Result<Vec<(NodeRef, Stored<Node>)>, Rejection> {
+pub fn live_nodes(view: &View) -> Result<Vec<(NodeRef, Stored<Node>)>, Rejection> {
     let mut nodes = live(view)?;
-    nodes.retain(|(_, node)| node.is_server());
+    nodes.retain(|(_, node)| node.runs_jobs());
     Ok(nodes)
 }
 
@@ -71,13 +71,13 @@ pub fn dispatcher_without(view: &View, capability: Capability) -> Result<Option<
 }
 
 /// True if a node with this name is registered.
-pub fn is_server(view: &View, node: &str) -> Result<bool, Rejection> {
-    Ok(view.get(&NodeKey { node: node.into() })?.is_some_and(|node| node.is_server()))
+pub fn runs_jobs(view: &View, node: &str) -> Result<bool, Rejection> {
+    Ok(view.get(&NodeKey { node: node.into() })?.is_some_and(|node| node.runs_jobs()))
 }
 
 /// Lists the live nodes in one line, for an error about an unknown node.
-pub fn servers_line(view: &View) -> Result<String, Rejection> {
-    let names: Vec<String> = live_servers(view)?.into_iter().map(|(of, _)| of.node).collect();
+pub fn nodes_line(view: &View) -> Result<String, Rejection> {
+    let names: Vec<String> = live_nodes(view)?.into_iter().map(|(of, _)| of.node).collect();
     Ok(match names.as_slice() {
         [] => "no node is alive".to_owned(),
         names => format!("live nodes: {}", names.join(", ")),

@@ -9,13 +9,13 @@
 use kv_client::TypedKey as _;
 use kv_types::LeaseId;
 
-use super::freeze::refuse_if_frozen;
+use super::freeze::reject_if_frozen;
 use super::registration;
 use crate::keys::{FrozenKey, NodeKey, NodeSeenKey, RunOwnerKey};
 use crate::names::check_node;
 use crate::plan::{Plan, TxnBuilder, put_kept};
 use crate::record::{Node, NodeRef, NodeSeen};
-use crate::refusal::{Class, Rejection};
+use crate::rejection::{Class, Rejection};
 use crate::version::too_old;
 use crate::view::View;
 
@@ -34,7 +34,7 @@ pub struct Register {
 /// and with [`Class::Frozen`] in a frozen cluster. Scope: [`crate::Scope::registration`].
 pub fn register(view: &View, request: &Register) -> Result<Plan<NodeRef>, Rejection> {
     check_node(&request.name)?;
-    refuse_if_frozen(view)?;
+    reject_if_frozen(view)?;
     let key = NodeKey::new(&request.name);
     let name = request.name.clone();
     let held = view.get(&key)?;
@@ -66,7 +66,7 @@ pub fn is_newcomer(view: &View, request: &Register) -> Result<bool, Rejection> {
 }
 
 /// A record without a lease is ignored: it belongs to no process, and would never expire.
-fn refuse_if_any_too_old(view: &View) -> Result<(), Rejection> {
+fn reject_if_any_too_old(view: &View) -> Result<(), Rejection> {
     let mut leased = view.all::<NodeKey>()?.into_iter().filter(|(_, node)| node.lease != 0);
     match leased.find_map(|(key, node)| too_old(node.noun(), &key.node, &node.version)) {
         Some(problem) => Err(Rejection::not_yet(format!(
@@ -85,7 +85,7 @@ pub fn register_unless_reserved(
     ended: Option<LeaseId>,
 ) -> Result<Plan<NodeRef>, Rejection> {
     if is_newcomer(view, request)? {
-        refuse_if_any_too_old(view)?;
+        reject_if_any_too_old(view)?;
     }
     let (plan, name) = (register(view, request)?, &request.name);
     if plan.is_empty() {

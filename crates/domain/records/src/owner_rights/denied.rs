@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::OwnerRights;
 use crate::keys::{DeploymentKey, JobKey, ScheduleKey, SecretGrantKey};
 use crate::record::Secret;
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::secrets::check_use;
 use crate::view::View;
 

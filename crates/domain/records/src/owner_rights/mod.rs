@@ -10,11 +10,11 @@ use std::collections::BTreeSet;
 
 pub use self::denied::denied_a_secret;
 use crate::audience::Audience;
-use crate::keys::{SecretKey, TeamKey, UnitKey};
+use crate::keys::{PackageKey, SecretKey, TeamKey};
 use crate::logins::provider_key;
 use crate::ownership::{Owned, TEAM_PREFIX, describe_owner};
 use crate::record::{Deployment, Generation, PackageRef, RunTemplate, Schedule, UserRole};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::teams::Teams;
 use crate::view::{Scope, View};
 use crate::{secrets, users};
@@ -54,7 +54,7 @@ impl<'a> OwnerRights<'a> {
     /// Selects the input of [`Self::missing`].
     pub fn scope(&self) -> Scope {
         let scope = self.add_memberships(secrets::scope(&self.secret_names()));
-        self.run.packages().iter().fold(scope, |scope, package| scope.and_key(&UnitKey::new(&package.unit)))
+        self.run.packages().iter().fold(scope, |scope, package| scope.and_key(&PackageKey::new(&package.id)))
     }
 
     /// Adds the input of [`Self::audience`].
@@ -85,7 +85,7 @@ impl<'a> OwnerRights<'a> {
             format!(
                 "{} may not use package {}, which belongs to a private team: use another package, or let that team own the job",
                 describe_owner(owner),
-                package.unit
+                package.id
             )
         }))
     }
@@ -116,17 +116,17 @@ impl<'a> OwnerRights<'a> {
     pub(crate) fn hidden_packages(&self, view: &View) -> Result<Vec<&'a PackageRef>, Rejection> {
         let mut foreign = Vec::new();
         for package in self.run.packages() {
-            if let Some(unit) = view.readable(&UnitKey::new(&package.unit))?
-                && unit.team().is_some()
-                && unit.owned_by() != self.owner
+            if let Some(package_record) = view.readable(&PackageKey::new(&package.id))?
+                && package_record.team().is_some()
+                && package_record.owned_by() != self.owner
             {
-                foreign.push((package, unit.value));
+                foreign.push((package, package_record.value));
             }
         }
         let audience = if foreign.is_empty() { Audience::Everything } else { self.audience(view)? };
         Ok(foreign
             .into_iter()
-            .filter(|(_, unit)| !audience.shows(unit))
+            .filter(|(_, package_record)| !audience.shows(package_record))
             .map(|(package, _)| package)
             .collect())
     }

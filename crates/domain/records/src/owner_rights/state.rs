@@ -10,7 +10,7 @@ use crate::keys::{DeploymentKey, JobKey};
 use crate::ownership::Owned;
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Deployment, Schedule};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::{Scope, View};
 
 /// A record whose jobs may read the directories of other jobs.

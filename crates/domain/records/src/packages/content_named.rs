@@ -5,12 +5,12 @@
 
 use std::collections::BTreeSet;
 
-use crate::keys::UnitKey;
-use crate::names::UnitId;
+use crate::keys::PackageKey;
+use crate::names::PackageId;
 use crate::ownership::Actor;
 use crate::plan::{Plan, TxnBuilder};
-use crate::record::{Manifest, ManifestFile, Unit, UnitOrigin, UnitState};
-use crate::refusal::Rejection;
+use crate::record::{Manifest, ManifestFile, Package, PackageOrigin, PackageState};
+use crate::rejection::Rejection;
 use crate::view::View;
 
 const NAME_PREFIX: &str = "cp-";
@@ -37,16 +37,16 @@ pub fn tree_version(files: &[ManifestFile], empty_directories: &[String]) -> Str
 }
 
 /// True for the package of a run's local file or directory.
-pub fn is_content_named(unit: &UnitId) -> bool {
-    unit.name.starts_with(NAME_PREFIX)
-        && unit.version.len() == VERSION_DIGITS
-        && unit.version.bytes().all(|byte| byte.is_ascii_hexdigit())
+pub fn is_content_named(package: &PackageId) -> bool {
+    package.name.starts_with(NAME_PREFIX)
+        && package.version.len() == VERSION_DIGITS
+        && package.version.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 /// True if two requests name the same packages in the same order. A local file counts by its version, which hashes its
 /// paths and bytes. The name of its package depends on its owner and on the release of `metactl`.
 pub(crate) fn are_same_packages(first: &[String], second: &[String]) -> bool {
-    let content = |text: &String| text.parse().ok().filter(is_content_named).map(|unit| unit.version);
+    let content = |text: &String| text.parse().ok().filter(is_content_named).map(|package| package.version);
     let is_same = |(one, other)| one == other || content(one).is_some_and(|it| Some(it) == content(other));
     first.len() == second.len() && first.iter().zip(second).all(is_same)
 }
@@ -54,15 +54,20 @@ pub(crate) fn are_same_packages(first: &[String], second: &[String]) -> bool {
 /// Marks a local file that a further submission has sent as reused, and restarts its grace period by advancing its creation
 /// time. A time within `min_age_ms` stays, because each write makes the concurrent admissions plan again.
 /// Scope: the package's key.
-pub fn renew_file(view: &View, unit: &UnitId, now_ms: u64, min_age_ms: u64) -> Result<Plan<()>, Rejection> {
-    let key = UnitKey::new(unit);
+pub fn renew_file(
+    view: &View,
+    package: &PackageId,
+    now_ms: u64,
+    min_age_ms: u64,
+) -> Result<Plan<()>, Rejection> {
+    let key = PackageKey::new(package);
     let found = view.get(&key)?.filter(|found| {
-        found.state == UnitState::Ready
-            && found.origin == UnitOrigin::Private
+        found.state == PackageState::Ready
+            && found.origin == PackageOrigin::Private
             && (!found.is_reused() || now_ms.abs_diff(found.created_at_ms) > min_age_ms)
     });
     let Some(found) = found else { return Ok(Plan::already(())) };
-    let mut record = Unit { created_at_ms: now_ms, ..found.value.clone() };
+    let mut record = Package { created_at_ms: now_ms, ..found.value.clone() };
     record.set_reused(true);
     Ok(TxnBuilder::new().if_unchanged(&key, &found).put(&key, &record).returning(()))
 }
@@ -82,8 +87,8 @@ pub fn is_named_after(package: &str, directory: &str) -> bool {
 }
 
 /// True if the package has one of the [`owned_names`] of this owner.
-pub fn is_named_for(unit: &UnitId, owner: &str) -> bool {
-    hash_in(unit) == Some(owner_hash(owner))
+pub fn is_named_for(package: &PackageId, owner: &str) -> bool {
+    hash_in(package) == Some(owner_hash(owner))
 }
 
 fn owner_hash(owner: &str) -> String {
@@ -91,38 +96,38 @@ fn owner_hash(owner: &str) -> String {
 }
 
 /// Ignores the letter case, because a name also reserves its other spellings.
-fn hash_in(unit: &UnitId) -> Option<String> {
-    let name = unit.name.to_ascii_lowercase();
+fn hash_in(package: &PackageId) -> Option<String> {
+    let name = package.name.to_ascii_lowercase();
     let (_, digits) = name.strip_prefix(NAME_PREFIX)?.rsplit_once(OWNER_MARK)?;
     let is_hash = digits.len() == OWNER_DIGITS + 1 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
     is_hash.then(|| digits[..OWNER_DIGITS].to_owned())
 }
 
 /// Fails if the name is that of another owner's file.
-pub(super) fn check_owner(unit: &UnitId, actor: &Actor) -> Result<(), Rejection> {
+pub(super) fn check_owner(package: &PackageId, actor: &Actor) -> Result<(), Rejection> {
     if actor.is_restricted()
-        && hash_in(unit).is_some()
-        && !actor.owner().is_some_and(|owner| is_named_for(unit, owner))
+        && hash_in(package).is_some()
+        && !actor.owner().is_some_and(|owner| is_named_for(package, owner))
     {
         return Err(Rejection::wrong_state(format!(
             "the name {} is reserved for a file of another user or team",
-            unit.name
+            package.name
         )));
     }
     Ok(())
 }
 
 /// Fails unless the manifest has the content that the version hashes.
-pub(super) fn check_content(unit: &UnitId, manifest: Option<&Manifest>) -> Result<(), Rejection> {
+pub(super) fn check_content(package: &PackageId, manifest: Option<&Manifest>) -> Result<(), Rejection> {
     match manifest.map(|manifest| manifest.files.as_slice()) {
-        Some([file]) if content_version(&file.path, &file.hash) == unit.version => Ok(()),
+        Some([file]) if content_version(&file.path, &file.hash) == package.version => Ok(()),
         Some(files)
-            if manifest.is_some_and(|all| tree_version(files, &all.directories()) == unit.version) =>
+            if manifest.is_some_and(|all| tree_version(files, &all.directories()) == package.version) =>
         {
             Ok(())
         }
         _ => Err(Rejection::bad_request(format!(
-            "{unit} is reserved for the file that its version hashes: choose a name that does not start with {NAME_PREFIX}"
+            "{package} is reserved for the file that its version hashes: choose a name that does not start with {NAME_PREFIX}"
         ))),
     }
 }

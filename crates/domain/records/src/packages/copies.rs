@@ -3,20 +3,20 @@
 
 use kv_client::{Stored, TypedKey};
 
-use super::{not_ready, unit_of_op};
-use crate::keys::{CopyKey, NodeKey, PinKey, UnitKey, below, uses_on};
-use crate::names::{JobId, UnitId};
+use super::{not_ready, package_of_op};
+use crate::keys::{CopyKey, NodeKey, PackageKey, PinKey, below, uses_on};
+use crate::names::{JobId, PackageId};
 use crate::nodes;
 use crate::plan::{Plan, TxnBuilder};
-use crate::record::{Copy, CopyState, NodeRef, Unit, UnitState};
-use crate::refusal::Rejection;
+use crate::record::{Copy, CopyState, NodeRef, Package, PackageState};
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// Identifies a copy and the node that reports on it.
 #[derive(Debug, Clone)]
 pub struct CopyReport {
     /// The package's name and version.
-    pub unit: UnitId,
+    pub package: PackageId,
     /// The operation id that the copy belongs to.
     pub op: String,
     /// The reporting node.
@@ -72,8 +72,8 @@ impl CopyUpdate<'_> {
 
 pub(super) fn write(view: &View, report: &CopyReport, update: CopyUpdate<'_>) -> Result<Plan<()>, Rejection> {
     let (txn, row) = begin(view, report)?;
-    let (unit_key, unit) = unit_of_op(view, &report.unit, &report.op)?;
-    let txn = may_hold(view, txn, report, &unit_key, &unit)?;
+    let (package_key, package) = package_of_op(view, &report.package, &report.op)?;
+    let txn = may_hold(view, txn, report, &package_key, &package)?;
     let record = Copy {
         op: report.op.clone(),
         state: update.state,
@@ -88,20 +88,20 @@ pub(super) fn write(view: &View, report: &CopyReport, update: CopyUpdate<'_>) ->
     if row.as_ref().is_some_and(|row| row.value == record) {
         return Ok(Plan::already(()));
     }
-    let key = CopyKey::new(&report.unit, &report.me.node);
+    let key = CopyKey::new(&report.package, &report.me.node);
     Ok(txn.if_unchanged(&key, row.as_ref()).put(&key, &record).returning(()))
 }
 
 /// Checks what every report requires: the node is still registered, and any copy record has the same operation id.
 fn begin(view: &View, report: &CopyReport) -> Result<(TxnBuilder, Option<Stored<Copy>>), Rejection> {
     nodes::check_alive(view, &report.me)?;
-    let row = view.get(&CopyKey::new(&report.unit, &report.me.node))?;
+    let row = view.get(&CopyKey::new(&report.package, &report.me.node))?;
     if let Some(row) = &row
         && row.op != report.op
     {
         return Err(Rejection::fenced(format!(
             "{}: the copy record belongs to operation {}",
-            report.unit, row.op
+            report.package, row.op
         )));
     }
     Ok((TxnBuilder::new().if_created_at(&NodeKey::new(&report.me.node), report.me.incarnation), row))
@@ -112,29 +112,29 @@ fn may_hold(
     view: &View,
     txn: TxnBuilder,
     report: &CopyReport,
-    key: &UnitKey,
-    unit: &Stored<Unit>,
+    key: &PackageKey,
+    package: &Stored<Package>,
 ) -> Result<TxnBuilder, Rejection> {
-    let txn = txn.if_unchanged(key, unit);
-    match unit.state {
-        UnitState::Creating if unit.uploading => {
-            Err(Rejection::not_yet(format!("{} is still being uploaded", report.unit)))
+    let txn = txn.if_unchanged(key, package);
+    match package.state {
+        PackageState::Creating if package.uploading => {
+            Err(Rejection::not_yet(format!("{} is still being uploaded", report.package)))
         }
-        UnitState::Creating if unit.targets.contains(&report.me.node) => Ok(txn),
-        UnitState::Creating => Err(not_ready(&report.unit, "is being created on other nodes")),
-        UnitState::Ready => Ok(txn),
-        UnitState::Removing => {
-            let pin = report.for_job.as_ref().map(|job| PinKey::new(&report.unit, job));
+        PackageState::Creating if package.targets.contains(&report.me.node) => Ok(txn),
+        PackageState::Creating => Err(not_ready(&report.package, "is being created on other nodes")),
+        PackageState::Ready => Ok(txn),
+        PackageState::Removing => {
+            let pin = report.for_job.as_ref().map(|job| PinKey::new(&report.package, job));
             let held = match &pin {
                 Some(pin) => view.get(pin)?.filter(|held| held.op == report.op),
                 None => None,
             };
             match (&pin, &held) {
                 (Some(pin), Some(held)) => Ok(txn.if_unchanged(pin, held)),
-                _ => Err(not_ready(&report.unit, "is being removed")),
+                _ => Err(not_ready(&report.package, "is being removed")),
             }
         }
-        UnitState::Purging => Err(not_ready(&report.unit, "is being deleted")),
+        PackageState::Purging => Err(not_ready(&report.package, "is being deleted")),
     }
 }
 
@@ -143,9 +143,9 @@ fn may_hold(
 /// Scope: [`crate::Scope::package`].
 pub fn draining(view: &View, report: &CopyReport, uses: u64) -> Result<Plan<()>, Rejection> {
     let (txn, row) = begin(view, report)?;
-    let (unit_key, unit) = unit_of_op(view, &report.unit, &report.op)?;
-    if unit.state < UnitState::Removing {
-        return Err(Rejection::wrong_state(format!("{} is not being removed", report.unit)));
+    let (package_key, package) = package_of_op(view, &report.package, &report.op)?;
+    if package.state < PackageState::Removing {
+        return Err(Rejection::wrong_state(format!("{} is not being removed", report.package)));
     }
     let Some(row) = row.filter(|row| drains(row.state)) else { return Ok(Plan::already(())) };
     let mut record = row.value.clone();
@@ -155,8 +155,8 @@ pub fn draining(view: &View, report: &CopyReport, uses: u64) -> Result<Plan<()>,
     if record == row.value {
         return Ok(Plan::already(()));
     }
-    let key = CopyKey::new(&report.unit, &report.me.node);
-    Ok(txn.if_unchanged(&unit_key, &unit).if_unchanged(&key, &row).put(&key, &record).returning(()))
+    let key = CopyKey::new(&report.package, &report.me.node);
+    Ok(txn.if_unchanged(&package_key, &package).if_unchanged(&key, &row).put(&key, &record).returning(()))
 }
 
 /// True if a copy in this state is usable, so that jobs may be starting on it.
@@ -172,29 +172,30 @@ pub const fn drains(state: CopyState) -> bool {
 /// that was down loses its record but keeps its files. Scope: [`crate::Scope::package`].
 pub fn dropped(view: &View, report: &CopyReport) -> Result<Plan<()>, Rejection> {
     let (txn, row) = begin(view, report)?;
-    let (unit_key, unit) = match (unit_of_op(view, &report.unit, &report.op), &row) {
+    let (package_key, package) = match (package_of_op(view, &report.package, &report.op), &row) {
         (Ok(found), _) => found,
         // The removal has already finished.
         (Err(_), None) => return Ok(Plan::already(())),
         (Err(rejection), Some(_)) => return Err(rejection),
     };
-    let key = CopyKey::new(&report.unit, &report.me.node);
-    let txn = txn.if_unchanged(&unit_key, &unit);
+    let key = CopyKey::new(&report.package, &report.me.node);
+    let txn = txn.if_unchanged(&package_key, &package);
     let gone = |txn: TxnBuilder| match &row {
         Some(row) => Ok(txn.if_unchanged(&key, row).delete(&key).returning(())),
         None => Ok(Plan::already(())),
     };
-    match unit.state {
-        UnitState::Purging => gone(txn),
-        UnitState::Removing => {
-            let (pins, uses) = (below(PinKey::PREFIX, &report.unit), uses_on(&report.unit, &report.me.node));
+    match package.state {
+        PackageState::Purging => gone(txn),
+        PackageState::Removing => {
+            let (pins, uses) =
+                (below(PinKey::PREFIX, &report.package), uses_on(&report.package, &report.me.node));
             if view.count(&pins)? + view.count(&uses)? > 0 {
-                return Err(Rejection::not_yet(format!("{} is still in use", report.unit)));
+                return Err(Rejection::not_yet(format!("{} is still in use", report.package)));
             }
             gone(txn.if_prefix_empty(&pins).if_prefix_empty(&uses))
         }
-        UnitState::Creating | UnitState::Ready => {
-            Err(Rejection::wrong_state(format!("{} is not being removed", report.unit)))
+        PackageState::Creating | PackageState::Ready => {
+            Err(Rejection::wrong_state(format!("{} is not being removed", report.package)))
         }
     }
 }

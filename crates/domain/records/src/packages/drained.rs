@@ -5,19 +5,19 @@ use std::collections::BTreeMap;
 use kv_client::{Stored, TypedKey as _};
 
 use super::spread::{Goal, Sites};
-use crate::keys::{CopyKey, NodeDrainKey, NodeSeenKey, PinKey, UnitKey, below};
-use crate::names::UnitId;
-use crate::record::{Copy, CopyState, Role, Unit, UnitOrigin, UnitState};
-use crate::refusal::Rejection;
+use crate::keys::{CopyKey, NodeDrainKey, NodeSeenKey, PackageKey, PinKey, below};
+use crate::names::PackageId;
+use crate::record::{Copy, CopyState, Package, PackageOrigin, PackageState, Role};
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// The packages that depend on one drained node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NeededCopies {
     /// The packages that other nodes have yet to fetch. The drain is finished when there is none.
-    pub awaited: Vec<UnitId>,
+    pub awaited: Vec<PackageId>,
     /// The packages that stay on the node, because every node is drained.
-    pub stranded: Vec<UnitId>,
+    pub stranded: Vec<PackageId>,
 }
 
 /// Returns the packages that depend on each live, drained node. A node without any has no entry.
@@ -26,16 +26,16 @@ pub fn needed_copies_by_node(view: &View) -> Result<BTreeMap<String, NeededCopie
     let (sites, mut needed) = (Sites::of(view)?, BTreeMap::<_, NeededCopies>::new());
     let has_no_taker = sites.are_all_drained() && !may_get_node_back(view)?;
     for (key, own) in view.selected::<CopyKey>(CopyKey::PREFIX, &|key| sites.is_drained(&key.node))? {
-        let found = view.readable(&UnitKey::new(&key.unit))?;
+        let found = view.readable(&PackageKey::new(&key.package))?;
         let Some(found) = found.filter(|found| found.op == own.op && is_intact(&own)) else { continue };
-        if !is_wanted(view, &key.unit, &found)? {
+        if !is_wanted(view, &key.package, &found)? {
             continue;
         }
         if has_no_taker {
-            needed.entry(key.node).or_default().stranded.push(key.unit);
+            needed.entry(key.node).or_default().stranded.push(key.package);
             continue;
         }
-        let mut rows = view.under::<CopyKey>(&below(CopyKey::PREFIX, &key.unit))?;
+        let mut rows = view.under::<CopyKey>(&below(CopyKey::PREFIX, &key.package))?;
         rows.retain(|(_, copy)| copy.op == found.op);
         let stays = |node: &str| sites.is_alive(node) && !sites.is_drained(node);
         let staying = rows.iter().filter(|(key, copy)| is_intact(copy) && stays(&key.node));
@@ -47,9 +47,9 @@ pub fn needed_copies_by_node(view: &View) -> Result<BTreeMap<String, NeededCopie
             sites.additions(&found, goal, &staying, |node| stays(node) && !has_failed(node)).next().is_some();
         // While submissions arrive, some new package always lacks a copy, and the drain would never finish.
         let is_settled =
-            found.state == UnitState::Ready && Some(found.create_revision) < sites.drained_at(&key.node);
+            found.state == PackageState::Ready && Some(found.create_revision) < sites.drained_at(&key.node);
         if staying.is_empty() || (is_settled && can_gain_a_copy) {
-            needed.entry(key.node).or_default().awaited.push(key.unit);
+            needed.entry(key.node).or_default().awaited.push(key.package);
         }
     }
     Ok(needed)
@@ -73,10 +73,10 @@ fn is_intact(copy: &Copy) -> bool {
 }
 
 /// True if a job may still start on the package.
-fn is_wanted(view: &View, unit: &UnitId, found: &Stored<Unit>) -> Result<bool, Rejection> {
+fn is_wanted(view: &View, package: &PackageId, found: &Stored<Package>) -> Result<bool, Rejection> {
     Ok(match found.state {
-        UnitState::Ready if found.origin != UnitOrigin::Private => true,
-        UnitState::Ready | UnitState::Removing => view.has_any(&below(PinKey::PREFIX, unit))?,
-        UnitState::Creating | UnitState::Purging => false,
+        PackageState::Ready if found.origin != PackageOrigin::Private => true,
+        PackageState::Ready | PackageState::Removing => view.has_any(&below(PinKey::PREFIX, package))?,
+        PackageState::Creating | PackageState::Purging => false,
     })
 }

@@ -10,13 +10,13 @@ use kv_client::TypedKey as _;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::unit_of_op;
+use super::package_of_op;
 use crate::keys::{PinKey, below};
-use crate::names::{JobId, UnitId};
+use crate::names::{JobId, PackageId};
 use crate::ownership::Actor;
 use crate::plan::{Plan, TxnBuilder};
-use crate::record::{Pin, Schedule, Unit, UnitState};
-use crate::refusal::{Class, Rejection};
+use crate::record::{Package, PackageState, Pin, Schedule};
+use crate::rejection::{Class, Rejection};
 use crate::view::View;
 
 /// The start of every id under which a schedule or a deployment pins.
@@ -100,8 +100,8 @@ pub(super) struct Pins {
 }
 
 impl Pins {
-    pub(crate) fn of(view: &View, unit: &UnitId) -> Result<Self, Rejection> {
-        Self::under(view, &below(PinKey::PREFIX, unit))
+    pub(crate) fn of(view: &View, package: &PackageId) -> Result<Self, Rejection> {
+        Self::under(view, &below(PinKey::PREFIX, package))
     }
 
     fn under(view: &View, prefix: &str) -> Result<Self, Rejection> {
@@ -118,24 +118,24 @@ impl Pins {
 }
 
 /// Selects the pins of schedules and deployments, without the many pins of a long queue.
-fn holder_pins(unit: &UnitId) -> String {
-    format!("{}{HOLDER_ID_PREFIX}", below(PinKey::PREFIX, unit))
+fn holder_pins(package: &PackageId) -> String {
+    format!("{}{HOLDER_ID_PREFIX}", below(PinKey::PREFIX, package))
 }
 
 /// Returns the schedules and deployments that hold a package. Scope: its pins.
-pub fn held_by(view: &View, unit: &UnitId) -> Result<Vec<PackageHolder>, Rejection> {
-    Ok(Pins::under(view, &holder_pins(unit))?.held_by)
+pub fn held_by(view: &View, package: &PackageId) -> Result<Vec<PackageHolder>, Rejection> {
+    Ok(Pins::under(view, &holder_pins(package))?.held_by)
 }
 
 /// Returns a transaction that requires that no schedule or deployment holds the package, or `None` if one does.
-pub(super) fn unless_held(view: &View, unit: &UnitId) -> Result<Option<TxnBuilder>, Rejection> {
-    let txn = TxnBuilder::new().if_none_created_since(&holder_pins(unit), view.revision());
-    Ok(held_by(view, unit)?.is_empty().then_some(txn))
+pub(super) fn unless_held(view: &View, package: &PackageId) -> Result<Option<TxnBuilder>, Rejection> {
+    let txn = TxnBuilder::new().if_none_created_since(&holder_pins(package), view.revision());
+    Ok(held_by(view, package)?.is_empty().then_some(txn))
 }
 
 /// Returns the error for the safe removal of a package that is held. It names only the holders in `shown`.
-pub(super) fn held_error(view: &View, shown: &View, unit: &UnitId) -> Result<Rejection, Rejection> {
-    let (all, named) = (held_by(view, unit)?, held_by(shown, unit)?);
+pub(super) fn held_error(view: &View, shown: &View, package: &PackageId) -> Result<Rejection, Rejection> {
+    let (all, named) = (held_by(view, package)?, held_by(shown, package)?);
     let holders = match (named.len(), all.len()) {
         (0, _) => "a schedule or a deployment of a private team".to_owned(),
         (some, all) if some < all => format!("{}, and by a private team", PackageHolder::list(&named)),
@@ -147,7 +147,7 @@ pub(super) fn held_error(view: &View, shown: &View, unit: &UnitId) -> Result<Rej
         ""
     };
     Ok(Rejection::wrong_state(format!(
-        "package {unit} is held by {holders}{rollbacks}: remove it once nothing holds it, or have an admin \
+        "package {package} is held by {holders}{rollbacks}: remove it once nothing holds it, or have an admin \
          pass --force (mode=force), which also ends the jobs that use it"
     )))
 }
@@ -156,18 +156,23 @@ pub(super) fn held_error(view: &View, shown: &View, unit: &UnitId) -> Result<Rej
 ///
 /// No node can have begun to delete its copy: that requires that no pin is left, and a REMOVING package never gets a first
 /// pin again. Scope: [`crate::Scope::package`].
-pub fn cancel_removal(view: &View, unit: &UnitId, op: &str, actor: &Actor) -> Result<Plan<()>, Rejection> {
-    let (key, found) = unit_of_op(view, unit, op)?;
-    if found.state == UnitState::Ready {
+pub fn cancel_removal(
+    view: &View,
+    package: &PackageId,
+    op: &str,
+    actor: &Actor,
+) -> Result<Plan<()>, Rejection> {
+    let (key, found) = package_of_op(view, package, op)?;
+    if found.state == PackageState::Ready {
         return Ok(Plan::already(()));
     }
     actor.check(view, &key)?;
-    let pins = view.under::<PinKey>(&holder_pins(unit))?;
+    let pins = view.under::<PinKey>(&holder_pins(package))?;
     let held = pins.iter().find(|(key, pin)| PackageHolder::of(key, pin).is_some());
-    let Some((pin_key, pin)) = held.filter(|_| found.state == UnitState::Removing) else {
-        return Err(Rejection::new(Class::Removing, format!("{unit} is being removed: try again later")));
+    let Some((pin_key, pin)) = held.filter(|_| found.state == PackageState::Removing) else {
+        return Err(Rejection::new(Class::Removing, format!("{package} is being removed: try again later")));
     };
-    let record = Unit { state: UnitState::Ready, error: None, ..found.value.clone() };
+    let record = Package { state: PackageState::Ready, error: None, ..found.value.clone() };
     let txn = TxnBuilder::new().if_unchanged(&key, &found).if_unchanged(pin_key, pin);
-    Ok(txn.put_unit(view, &key, &record).returning(()))
+    Ok(txn.put_package(view, &key, &record).returning(()))
 }

@@ -5,10 +5,10 @@ use kv_client::Stored;
 use super::held::unless_held;
 use super::resolve::guard_ready;
 use super::start_removal;
-use crate::keys::{JarKey, UnitKey};
+use crate::keys::{JarKey, PackageKey};
 use crate::plan::{Plan, TxnBuilder};
-use crate::record::{Jar, PackageRef, UnitState};
-use crate::refusal::Rejection;
+use crate::record::{Jar, PackageRef, PackageState};
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// An uploaded JAR whose package is READY.
@@ -29,7 +29,7 @@ pub fn add_jar(view: &View, request: &AddJar) -> Result<Plan<()>, Rejection> {
         }
         return Err(Rejection::bad_request(format!("JAR id {} is already in use", request.id)));
     }
-    let package = PackageRef { unit: request.jar.unit.clone(), op: request.jar.op.clone() };
+    let package = PackageRef { id: request.jar.package.clone(), op: request.jar.op.clone() };
     let txn = guard_ready(view, TxnBuilder::new().if_absent(&key), &package)?;
     Ok(txn.put(&key, &request.jar).returning(()))
 }
@@ -43,10 +43,10 @@ pub fn delete_jar(view: &View, id: &str) -> Result<Plan<()>, Rejection> {
         return Err(Rejection::not_found(format!("File {id} does not exist.")));
     };
     let txn = TxnBuilder::new().if_unchanged(&key, &jar).delete(&key);
-    let unit_key = UnitKey::new(&jar.unit);
-    let txn = match (view.get(&unit_key)?, unless_held(view, &jar.unit)?) {
-        (Some(unit), Some(unheld)) if unit.op == jar.op && unit.state == UnitState::Ready => {
-            start_removal(view, txn.and(unheld), &unit_key, &unit, "its JAR was deleted")
+    let package_key = PackageKey::new(&jar.package);
+    let txn = match (view.get(&package_key)?, unless_held(view, &jar.package)?) {
+        (Some(package), Some(unheld)) if package.op == jar.op && package.state == PackageState::Ready => {
+            start_removal(view, txn.and(unheld), &package_key, &package, "its JAR was deleted")
         }
         _ => txn,
     };

@@ -54,7 +54,7 @@ pub use notices::{
     drop_notices, has_tombstone, notice_key, noticed_package, notices_scope, shared_notice_key, tombstone_key,
 };
 pub use on_node::{Found, NodePackage, OnDisk, Published, node_packages};
-pub use orphan_jar::{JAR_UNIT_PREFIX, sweep_orphan_jar};
+pub use orphan_jar::{JAR_PACKAGE_PREFIX, sweep_orphan_jar};
 pub use orphan_manifest::{collect_manifest, manifest_scope, unreferenced_manifests};
 pub use publish::{Progress, abort, announce, progress, ready};
 pub use refs::{JobHold, NodeHold, Refs, UseHold, refs};
@@ -76,22 +76,26 @@ pub use uses::{BeginUse, begin_use, end_use};
 
 use kv_client::Stored;
 
-use crate::keys::{ManifestKey, UnitKey};
-use crate::names::UnitId;
+use crate::keys::{ManifestKey, PackageKey};
+use crate::names::PackageId;
 use crate::plan::TxnBuilder;
-use crate::record::{Manifest, Unit, UnitState};
-use crate::refusal::{Class, Rejection};
+use crate::record::{Manifest, Package, PackageState};
+use crate::rejection::{Class, Rejection};
 use crate::view::View;
 
 /// Reads the package's record. Fails with `Fenced` unless it has the operation id `op`.
-fn unit_of_op(view: &View, unit: &UnitId, op: &str) -> Result<(UnitKey, Stored<Unit>), Rejection> {
-    let key = UnitKey::new(unit);
+fn package_of_op(
+    view: &View,
+    package: &PackageId,
+    op: &str,
+) -> Result<(PackageKey, Stored<Package>), Rejection> {
+    let key = PackageKey::new(package);
     match view.get(&key)? {
         Some(found) if found.op == op => Ok((key, found)),
         Some(found) => {
-            Err(Rejection::fenced(format!("{unit} was replaced: operation {} superseded {op}", found.op)))
+            Err(Rejection::fenced(format!("{package} was replaced: operation {} superseded {op}", found.op)))
         }
-        None => Err(Rejection::fenced(format!("{unit} no longer exists: operation {op} has ended"))),
+        None => Err(Rejection::fenced(format!("{package} no longer exists: operation {op} has ended"))),
     }
 }
 
@@ -99,14 +103,14 @@ fn unit_of_op(view: &View, unit: &UnitId, op: &str) -> Result<(UnitKey, Stored<U
 fn hold_manifest(
     view: &View,
     txn: TxnBuilder,
-    unit: &UnitId,
+    package: &PackageId,
     digest: &str,
     manifest: &Manifest,
 ) -> Result<TxnBuilder, Rejection> {
     let key = ManifestKey { digest: digest.into() };
     let found = view.get(&key)?;
     let mut record = found.as_ref().map_or_else(|| manifest.clone(), |found| found.value.clone());
-    let holder = unit.to_string();
+    let holder = package.to_string();
     let txn = txn.if_unchanged(&key, found.as_ref());
     if record.holders.contains(&holder) {
         // An earlier package of this name left the entry. The precondition keeps it from being collected meanwhile.
@@ -120,7 +124,7 @@ fn hold_manifest(
 fn release_manifest(
     view: &View,
     txn: TxnBuilder,
-    unit: &UnitId,
+    package: &PackageId,
     digest: &str,
 ) -> Result<TxnBuilder, Rejection> {
     let key = ManifestKey { digest: digest.into() };
@@ -130,7 +134,7 @@ fn release_manifest(
     }
     let Some(found) = view.get(&key)? else { return Ok(txn) };
     let mut record = found.value.clone();
-    record.holders.retain(|holder| *holder != unit.to_string());
+    record.holders.retain(|holder| *holder != package.to_string());
     let txn = txn.if_unchanged(&key, &found);
     Ok(if record.holders.is_empty() { txn.delete(&key) } else { txn.put(&key, &record) })
 }
@@ -139,19 +143,20 @@ fn release_manifest(
 fn start_removal(
     view: &View,
     txn: TxnBuilder,
-    key: &UnitKey,
-    found: &Stored<Unit>,
+    key: &PackageKey,
+    found: &Stored<Package>,
     reason: &str,
 ) -> TxnBuilder {
-    let record = Unit { state: UnitState::Removing, error: Some(reason.into()), ..found.value.clone() };
-    txn.if_unchanged(key, found).put_unit(view, key, &record)
+    let record = Package { state: PackageState::Removing, error: Some(reason.into()), ..found.value.clone() };
+    txn.if_unchanged(key, found).put_package(view, key, &record)
 }
 
 /// Returns the record of a package that a user has named.
-fn existing(view: &View, unit: &UnitId) -> Result<Stored<Unit>, Rejection> {
-    view.get(&UnitKey::new(unit))?.ok_or_else(|| Rejection::not_found(format!("there is no package {unit}")))
+fn existing(view: &View, package: &PackageId) -> Result<Stored<Package>, Rejection> {
+    view.get(&PackageKey::new(package))?
+        .ok_or_else(|| Rejection::not_found(format!("there is no package {package}")))
 }
 
-fn not_ready(unit: &UnitId, reason: &str) -> Rejection {
-    Rejection::new(Class::UnitNotReady, format!("package {unit} is not READY: it {reason}"))
+fn not_ready(package: &PackageId, reason: &str) -> Rejection {
+    Rejection::new(Class::PackageNotReady, format!("package {package} is not READY: it {reason}"))
 }

@@ -16,11 +16,11 @@ use std::collections::BTreeSet;
 use kv_client::{Stored, TypedKey as _};
 use kv_types::KeyValue;
 
-use crate::keys::{CopyKey, NodeKey, ReqKey, UnitKey, below, decode_segment};
-use crate::names::UnitId;
+use crate::keys::{CopyKey, NodeKey, PackageKey, ReqKey, below, decode_segment};
+use crate::names::PackageId;
 use crate::plan::{Plan, TxnBuilder};
-use crate::record::{Req, ReqOutcome, Unit, UnitOrigin, UnitState};
-use crate::refusal::Rejection;
+use crate::record::{Package, PackageOrigin, PackageState, Req, ReqOutcome};
+use crate::rejection::Rejection;
 use crate::view::{Scope, View};
 
 /// The maximum number of nodes that get a notice of their own. For more, the shared key is written.
@@ -47,9 +47,9 @@ pub fn has_tombstone(view: &View, op: &str) -> bool {
 }
 
 /// Returns the package that a notice names, or `None` for any other record.
-pub fn noticed_package(kv: &KeyValue) -> Option<UnitId> {
+pub fn noticed_package(kv: &KeyValue) -> Option<PackageId> {
     let is_notice = kv.key.starts_with(shared_notice_key().encode().as_bytes());
-    is_notice.then(|| Stored::<Req>::read(kv).ok()).flatten().map(|notice| notice.value.unit)
+    is_notice.then(|| Stored::<Req>::read(kv).ok()).flatten().map(|notice| notice.value.package)
 }
 
 /// Returns the scope of [`drop_notices`].
@@ -73,52 +73,52 @@ pub fn drop_notices(view: &View) -> Result<Plan<()>, Rejection> {
 
 impl TxnBuilder {
     /// Effect: put a package's record, and notify its nodes. Scope: [`crate::Scope::package`].
-    pub(crate) fn put_unit(self, view: &View, key: &UnitKey, record: &Unit) -> Self {
+    pub(crate) fn put_package(self, view: &View, key: &PackageKey, record: &Package) -> Self {
         self.put(key, record).notify_all(view, key, record)
     }
 
     /// Effect: notify a package's targets, its holders, and its coordinators before and after this transaction.
-    pub(super) fn notify_all(self, view: &View, key: &UnitKey, record: &Unit) -> Self {
-        let copies = below(CopyKey::PREFIX, &key.unit);
-        let mut nodes = nodes_with_copies(view, &key.unit);
+    pub(super) fn notify_all(self, view: &View, key: &PackageKey, record: &Package) -> Self {
+        let copies = below(CopyKey::PREFIX, &key.package);
+        let mut nodes = nodes_with_copies(view, &key.package);
         nodes.extend(record.targets.iter().chain([&record.coordinator.node]).cloned());
         nodes.extend(view.readable(key).ok().flatten().map(|before| before.value.coordinator.node));
         // A node reads all its packages when it registers.
         nodes.retain(|node| !matches!(view.created_at(&NodeKey::new(node)), Ok(None)));
         if nodes.len() > MAX_ADDRESSED {
-            return self.put(&shared_notice_key(), &notice(&key.unit, &record.op));
+            return self.put(&shared_notice_key(), &notice(&key.package, &record.op));
         }
         // Any node may fetch a READY package, and must not miss a removal that was planned just before.
-        let txn = self.when(record.state >= UnitState::Removing, |txn| {
+        let txn = self.when(record.state >= PackageState::Removing, |txn| {
             txn.if_none_created_since(&copies, view.revision())
         });
-        nodes.iter().fold(txn, |txn, node| txn.notify(node, &key.unit, &record.op))
+        nodes.iter().fold(txn, |txn, node| txn.notify(node, &key.package, &record.op))
     }
 
     /// Effect: put the tombstone of a package whose record is deleted. The files of runs are too many for the slots, so they get one
     /// only if a node is likely to have missed the removal.
-    pub(super) fn put_tombstone(self, view: &View, unit: &UnitId, record: &Unit) -> Self {
+    pub(super) fn put_tombstone(self, view: &View, package: &PackageId, record: &Package) -> Self {
         let is_away = |node: &String| matches!(view.created_at(&NodeKey::new(node)), Ok(None));
         let is_needed =
-            record.origin != UnitOrigin::Private || record.aborted || record.targets.iter().any(is_away);
+            record.origin != PackageOrigin::Private || record.aborted || record.targets.iter().any(is_away);
         self.when(is_needed && !record.keeps_files(), |txn| {
-            txn.put(&tombstone_key(&record.op), &notice(unit, &record.op))
+            txn.put(&tombstone_key(&record.op), &notice(package, &record.op))
         })
     }
 
     /// Effect: notify one node.
-    pub(super) fn notify(self, node: &str, unit: &UnitId, op: &str) -> Self {
-        self.put(&notice_key(node), &notice(unit, op))
+    pub(super) fn notify(self, node: &str, package: &PackageId, op: &str) -> Self {
+        self.put(&notice_key(node), &notice(package, op))
     }
 }
 
 /// Returns the nodes that have a record of a copy, readable or not.
-pub(super) fn nodes_with_copies(view: &View, unit: &UnitId) -> BTreeSet<String> {
+pub(super) fn nodes_with_copies(view: &View, package: &PackageId) -> BTreeSet<String> {
     let holder = |kv: &KeyValue| Some(CopyKey::decode(std::str::from_utf8(&kv.key).ok()?)?.node);
-    view.snapshot().scan(below(CopyKey::PREFIX, unit).as_bytes()).filter_map(|kv| holder(kv)).collect()
+    view.snapshot().scan(below(CopyKey::PREFIX, package).as_bytes()).filter_map(|kv| holder(kv)).collect()
 }
 
-fn notice(unit: &UnitId, op: &str) -> Req {
+fn notice(package: &PackageId, op: &str) -> Req {
     let (kind, extra) = (Req::NOTICE.into(), Default::default());
-    Req { kind, unit: unit.clone(), op: op.into(), outcome: ReqOutcome::Ok, extra }
+    Req { kind, package: package.clone(), op: op.into(), outcome: ReqOutcome::Ok, extra }
 }

@@ -8,10 +8,10 @@ use utoipa::ToSchema;
 
 use super::drains;
 use super::status::{CopyStatus, Word, copy_status, optional_word, word};
-use crate::keys::{CopyKey, UnitKey, encode_segment};
-use crate::names::UnitId;
-use crate::record::{Copy, CopyState, Unit, UnitState};
-use crate::refusal::Rejection;
+use crate::keys::{CopyKey, PackageKey, encode_segment};
+use crate::names::PackageId;
+use crate::record::{Copy, CopyState, Package, PackageState};
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// One entry that a node finds in its package directory.
@@ -47,7 +47,7 @@ pub struct NodePackage {
     /// The package version.
     pub version: String,
     /// The package's recorded state in the cluster. Null if the cluster has no such package.
-    pub package: Option<UnitState>,
+    pub package: Option<PackageState>,
     /// The recorded state of the node's copy: FETCHING, PRESENT, FAILED, DRAINING or CORRUPT. Null if there is no
     /// record.
     #[serde(deserialize_with = "optional_word")]
@@ -94,7 +94,7 @@ pub struct OnDisk {
 
 /// What the records expect of a copy.
 struct Expected<'a> {
-    unit: Option<&'a Stored<Unit>>,
+    package: Option<&'a Stored<Package>>,
     row: Option<&'a Stored<Copy>>,
 }
 
@@ -105,19 +105,19 @@ pub fn node_packages(view: &View, node: &str, disk: Option<&[Found]>) -> Result<
     let suffix = format!("/{}", encode_segment(node));
     let own =
         view.snapshot().scan(CopyKey::PREFIX.as_bytes()).filter(|kv| kv.key.ends_with(suffix.as_bytes()));
-    let mut rows: BTreeMap<UnitId, Stored<Copy>> = BTreeMap::new();
+    let mut rows: BTreeMap<PackageId, Stored<Copy>> = BTreeMap::new();
     for key in own.filter_map(|kv| CopyKey::decode(std::str::from_utf8(&kv.key).ok()?)) {
-        rows.extend(view.readable(&key)?.map(|row| (key.unit, row)));
+        rows.extend(view.readable(&key)?.map(|row| (key.package, row)));
     }
     let on_disk: BTreeMap<(&str, &str), &Found> =
         disk.unwrap_or_default().iter().map(|it| ((it.name.as_str(), it.version.as_str()), it)).collect();
-    let recorded = rows.keys().map(|unit| (unit.name.as_str(), unit.version.as_str()));
+    let recorded = rows.keys().map(|package| (package.name.as_str(), package.version.as_str()));
     let names: BTreeSet<(&str, &str)> = recorded.chain(on_disk.keys().copied()).collect();
     let mut packages = Vec::new();
     for (name, version) in names {
         let found = disk.map(|_| on_disk.get(&(name, version)).copied());
-        packages.push(match UnitId::new(name, version) {
-            Ok(unit) => join(view, node, &unit, rows.get(&unit), found)?,
+        packages.push(match PackageId::new(name, version) {
+            Ok(package) => join(view, node, &package, rows.get(&package), found)?,
             // This is not a valid package id, so it has no records.
             Err(_) => invalid_package(name, version),
         });
@@ -128,19 +128,19 @@ pub fn node_packages(view: &View, node: &str, disk: Option<&[Found]>) -> Result<
 fn join(
     view: &View,
     node: &str,
-    id: &UnitId,
+    id: &PackageId,
     row: Option<&Stored<Copy>>,
     found: Option<Option<&Found>>,
 ) -> Result<NodePackage, Rejection> {
-    let unit = view.readable(&UnitKey::new(id))?;
-    let expected = Expected { unit: unit.as_ref(), row };
+    let package = view.readable(&PackageKey::new(id))?;
+    let expected = Expected { package: package.as_ref(), row };
     let why = found.and_then(|found| expected.differs_from(found));
     let CopyStatus { status, usage_count, holders, bytes, error, alive, .. } =
         copy_status(view, id, node, row)?;
     Ok(NodePackage {
         name: id.name.clone(),
         version: id.version.clone(),
-        package: unit.as_ref().map(|unit| unit.state),
+        package: package.as_ref().map(|package| package.state),
         status: row.map(|_| status),
         op: row.map(|row| row.op.clone()),
         usage_count,
@@ -197,7 +197,7 @@ impl Expected<'_> {
         let published = found.and_then(|found| found.published.as_ref());
         let Some(row) = self.row else {
             let published = published?;
-            return Some(match self.unit.filter(|unit| unit.op == published.op) {
+            return Some(match self.package.filter(|package| package.op == published.op) {
                 Some(_) => "the copy is on disk, but has no record".to_owned(),
                 None => format!("the copy on disk is from operation {}, which has no record", published.op),
             });
@@ -217,7 +217,7 @@ impl Expected<'_> {
                 Some(format!("the record says {}, but the copy is on disk", row.state.as_str()))
             }
             Some(published) => {
-                let digest = self.unit.filter(|unit| unit.op == published.op)?.manifest.as_ref()?;
+                let digest = self.package.filter(|package| package.op == published.op)?.manifest.as_ref()?;
                 (*digest != published.digest).then(|| {
                     format!("the record has manifest {digest}, but the disk has {}", published.digest)
                 })

@@ -6,10 +6,10 @@
 
 use std::collections::HashSet;
 
-use crate::keys::{ManifestKey, UnitKey};
-use crate::names::UnitId;
+use crate::keys::{ManifestKey, PackageKey};
+use crate::names::PackageId;
 use crate::plan::{Plan, TxnBuilder};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::{Scope, View};
 
 /// The number of holders checked per transaction, to stay within its operation limit.
@@ -25,8 +25,9 @@ pub fn unreferenced_manifests(view: &View, named: &HashSet<&str>) -> Result<Vec<
 pub fn manifest_scope(view: &View, digest: &str) -> Result<Scope, Rejection> {
     let found = view.get(&ManifestKey { digest: digest.into() })?;
     let holders = found.map(|found| found.value.holders).unwrap_or_default();
-    let units = holders.iter().take(HOLDERS_PER_TXN).filter_map(|holder| holder.parse::<UnitId>().ok());
-    Ok(units.fold(Scope::default().and_manifest(digest), |scope, unit| scope.and_key(&UnitKey { unit })))
+    let packages = holders.iter().take(HOLDERS_PER_TXN).filter_map(|holder| holder.parse::<PackageId>().ok());
+    Ok(packages
+        .fold(Scope::default().and_manifest(digest), |scope, package| scope.and_key(&PackageKey { package })))
 }
 
 /// Removes the holders that do not refer to the manifest, and deletes the manifest if none is left.
@@ -40,11 +41,11 @@ pub fn collect_manifest(view: &View, digest: &str) -> Result<Plan<()>, Rejection
     let mut kept = holders.split_off(holders.len().min(HOLDERS_PER_TXN));
     for holder in holders {
         // Drop a holder that is not a valid package id.
-        let Ok(unit) = holder.parse() else { continue };
-        let unit_key = UnitKey { unit };
-        let unit = view.get(&unit_key)?;
-        txn = txn.if_unchanged(&unit_key, unit.as_ref());
-        if unit.is_some_and(|unit| unit.manifest.as_deref() == Some(digest)) {
+        let Ok(package) = holder.parse() else { continue };
+        let package_key = PackageKey { package };
+        let package = view.get(&package_key)?;
+        txn = txn.if_unchanged(&package_key, package.as_ref());
+        if package.is_some_and(|package| package.manifest.as_deref() == Some(digest)) {
             kept.push(holder);
         }
     }

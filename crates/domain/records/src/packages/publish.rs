@@ -9,13 +9,13 @@ use kv_client::{Stored, TypedKey};
 use kv_types::controls::{Control, active};
 
 use super::spread::{Goal, Sites, required};
-use super::{hold_manifest, unit_of_op};
-use crate::keys::{CopyKey, NodeKey, ReqKey, UnitKey, below};
-use crate::names::UnitId;
+use super::{hold_manifest, package_of_op};
+use crate::keys::{CopyKey, NodeKey, PackageKey, ReqKey, below};
+use crate::names::PackageId;
 use crate::nodes;
 use crate::plan::{Plan, TxnBuilder, put_kept};
-use crate::record::{Copy, CopyState, Manifest, Policy, ReqOutcome, Unit, UnitOrigin, UnitState};
-use crate::refusal::Rejection;
+use crate::record::{Copy, CopyState, Manifest, Package, PackageOrigin, PackageState, Policy, ReqOutcome};
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// The maximum number of copies in a plan's preconditions, to stay within a transaction's limit of compares.
@@ -26,32 +26,32 @@ pub(super) const MAX_GUARDED_COPIES: usize = 60;
 /// manifest.
 pub fn announce(
     view: &View,
-    unit: &UnitId,
+    package: &PackageId,
     op: &str,
     epoch: u64,
     digest: &str,
     manifest: &Manifest,
 ) -> Result<Plan<()>, Rejection> {
-    let (key, found) = creating(view, unit, op, epoch)?;
+    let (key, found) = creating(view, package, op, epoch)?;
     match &found.manifest {
         Some(known) if known == digest && found.uploading => {
             let mut record = found.value.clone();
             record.uploading = false;
             return Ok(TxnBuilder::new()
                 .if_unchanged(&key, &found)
-                .put_unit(view, &key, &record)
+                .put_package(view, &key, &record)
                 .returning(()));
         }
         Some(known) if known == digest => return Ok(Plan::already(())),
-        Some(_) => return Err(Rejection::fenced(format!("{unit} was announced with other content"))),
+        Some(_) => return Err(Rejection::fenced(format!("{package} was announced with other content"))),
         None => {}
     }
     let mut record = found.value.clone();
     record.manifest = Some(digest.into());
     record.bytes = manifest.bytes();
     record.files = manifest.files.len() as u64;
-    let txn = hold_manifest(view, TxnBuilder::new().if_unchanged(&key, &found), unit, digest, manifest)?;
-    Ok(txn.put_unit(view, &key, &record).returning(()))
+    let txn = hold_manifest(view, TxnBuilder::new().if_unchanged(&key, &found), package, digest, manifest)?;
+    Ok(txn.put_package(view, &key, &record).returning(()))
 }
 
 /// The progress of a create operation.
@@ -77,12 +77,12 @@ pub enum Progress {
 
 /// Returns the progress of a create operation. If a user has selected the targets, dead ones are ignored, and a live one
 /// that failed makes the operation fail unless the policy is met without it. Scope: [`crate::Scope::package`].
-pub fn progress(view: &View, unit: &UnitId, op: &str) -> Result<Progress, Rejection> {
-    let (_, found) = unit_of_op(view, unit, op)?;
-    judge(view, &found, &target_states(view, unit, &found)?)
+pub fn progress(view: &View, package: &PackageId, op: &str) -> Result<Progress, Rejection> {
+    let (_, found) = package_of_op(view, package, op)?;
+    judge(view, &found, &target_states(view, package, &found)?)
 }
 
-fn judge(view: &View, found: &Unit, states: &TargetStates) -> Result<Progress, Rejection> {
+fn judge(view: &View, found: &Package, states: &TargetStates) -> Result<Progress, Rejection> {
     if states.live == 0 {
         return Ok(Progress::NobodyLeft);
     }
@@ -100,7 +100,7 @@ fn judge(view: &View, found: &Unit, states: &TargetStates) -> Result<Progress, R
 
 /// Judges a create for which any nodes will do. A target that has died does not lower the goal while another node can
 /// replace it.
-fn judge_copies(sites: &Sites, found: &Unit, goal: Goal, states: &TargetStates) -> Progress {
+fn judge_copies(sites: &Sites, found: &Package, goal: Goal, states: &TargetStates) -> Progress {
     let has_not_failed = |node: &str| !states.failed.iter().any(|target| target.node == node);
     let suffice = |nodes: &[&str]| {
         !nodes.is_empty() && sites.additions(found, goal, nodes, has_not_failed).next().is_none()
@@ -120,21 +120,21 @@ fn judge_copies(sites: &Sites, found: &Unit, goal: Goal, states: &TargetStates) 
 }
 
 /// T3: makes the package READY. Scope: [`crate::Scope::package`] and the request.
-pub fn ready(view: &View, unit: &UnitId, op: &str, epoch: u64) -> Result<Plan<()>, Rejection> {
-    let (_, found) = unit_of_op(view, unit, op)?;
-    if found.state == UnitState::Ready {
+pub fn ready(view: &View, package: &PackageId, op: &str, epoch: u64) -> Result<Plan<()>, Rejection> {
+    let (_, found) = package_of_op(view, package, op)?;
+    if found.state == PackageState::Ready {
         return Ok(Plan::already(()));
     }
-    let (key, found) = creating(view, unit, op, epoch)?;
+    let (key, found) = creating(view, package, op, epoch)?;
     if found.manifest.is_none() || found.uploading {
-        return Err(Rejection::wrong_state(format!("{unit} has no content yet")));
+        return Err(Rejection::wrong_state(format!("{package} has no content yet")));
     }
-    let states = target_states(view, unit, &found)?;
+    let states = target_states(view, package, &found)?;
     if judge(view, &found, &states)? != Progress::Enough {
-        return Err(Rejection::not_yet(format!("{unit} is not yet on enough nodes")));
+        return Err(Rejection::not_yet(format!("{package} is not yet on enough nodes")));
     }
     let mut record = found.value.clone();
-    record.state = UnitState::Ready;
+    record.state = PackageState::Ready;
     record.error = None;
     let mut txn = TxnBuilder::new();
     // The injected bug omits the preconditions, and so overwrites concurrent changes with READY.
@@ -147,44 +147,52 @@ pub fn ready(view: &View, unit: &UnitId, op: &str, epoch: u64) -> Result<Plan<()
         }
     }
     let txn = settle_request(view, txn, &found, ReqOutcome::Ok)?;
-    Ok(txn.put_unit(view, &key, &record).returning(()))
+    Ok(txn.put_package(view, &key, &record).returning(()))
 }
 
 /// T4: aborts a create operation, so that the nodes delete their copies. Scope: [`crate::Scope::package`] and the
 /// request.
-pub fn abort(view: &View, unit: &UnitId, op: &str, epoch: u64, reason: &str) -> Result<Plan<()>, Rejection> {
-    let key = UnitKey::new(unit);
+pub fn abort(
+    view: &View,
+    package: &PackageId,
+    op: &str,
+    epoch: u64,
+    reason: &str,
+) -> Result<Plan<()>, Rejection> {
+    let key = PackageKey::new(package);
     match view.get(&key)? {
         // The rollback has finished or is in progress.
         None => return Ok(Plan::already(())),
-        Some(found) if found.op == op && found.state == UnitState::Purging => return Ok(Plan::already(())),
+        Some(found) if found.op == op && found.state == PackageState::Purging => {
+            return Ok(Plan::already(()));
+        }
         Some(_) => {}
     }
-    let (key, found) = creating(view, unit, op, epoch)?;
+    let (key, found) = creating(view, package, op, epoch)?;
     purge(view, &key, &found, TxnBuilder::new(), reason)
 }
 
 /// Moves the package from CREATING to PURGING, and records the reason as the request's outcome.
 pub(super) fn purge(
     view: &View,
-    key: &UnitKey,
-    found: &Stored<Unit>,
+    key: &PackageKey,
+    found: &Stored<Package>,
     txn: TxnBuilder,
     reason: &str,
 ) -> Result<Plan<()>, Rejection> {
     let mut record = found.value.clone();
-    record.state = UnitState::Purging;
+    record.state = PackageState::Purging;
     record.aborted = true;
     record.error = Some(reason.into());
     let txn = settle_request(view, txn.if_unchanged(key, found), found, ReqOutcome::Failed(reason.into()))?;
-    Ok(txn.put_unit(view, key, &record).returning(()))
+    Ok(txn.put_package(view, key, &record).returning(()))
 }
 
 /// Records the outcome for retries of the client's request, if the request has an id and is in the view.
 pub(super) fn settle_request(
     view: &View,
     txn: TxnBuilder,
-    found: &Unit,
+    found: &Package,
     outcome: ReqOutcome,
 ) -> Result<TxnBuilder, Rejection> {
     let Some(id) = &found.request else { return Ok(txn) };
@@ -198,20 +206,20 @@ pub(super) fn settle_request(
 
 pub(super) fn creating(
     view: &View,
-    unit: &UnitId,
+    package: &PackageId,
     op: &str,
     epoch: u64,
-) -> Result<(UnitKey, Stored<Unit>), Rejection> {
-    let (key, found) = unit_of_op(view, unit, op)?;
+) -> Result<(PackageKey, Stored<Package>), Rejection> {
+    let (key, found) = package_of_op(view, package, op)?;
     if found.epoch != epoch {
         return Err(Rejection::fenced(format!(
-            "{unit}: node {} took over as coordinator",
+            "{package}: node {} took over as coordinator",
             found.coordinator.node
         )));
     }
-    if found.state != UnitState::Creating {
+    if found.state != PackageState::Creating {
         let reason = found.error.clone().unwrap_or_else(|| "it is being removed".into());
-        return Err(Rejection::fenced(format!("{unit} is no longer being created: {reason}")));
+        return Err(Rejection::fenced(format!("{package} is no longer being created: {reason}")));
     }
     Ok((key, found))
 }
@@ -248,9 +256,13 @@ impl FailedTarget {
 }
 
 /// Groups the live targets by the state of their copies. Records of an earlier incarnation are ignored.
-pub(super) fn target_states(view: &View, unit: &UnitId, found: &Unit) -> Result<TargetStates, Rejection> {
+pub(super) fn target_states(
+    view: &View,
+    package: &PackageId,
+    found: &Package,
+) -> Result<TargetStates, Rejection> {
     let mut states = TargetStates { live: 0, present: vec![], missing: vec![], failed: vec![] };
-    let rows = view.under::<CopyKey>(&below(CopyKey::PREFIX, unit))?;
+    let rows = view.under::<CopyKey>(&below(CopyKey::PREFIX, package))?;
     let rows: HashMap<&str, _> = rows.iter().map(|row| (row.0.node.as_str(), row)).collect();
     for target in &found.targets {
         let Some(now) = nodes::current(view, target)? else { continue };
@@ -276,6 +288,8 @@ pub(super) fn target_states(view: &View, unit: &UnitId, found: &Unit) -> Result<
     Ok(states)
 }
 
-fn is_other_content(found: &Unit, copy: &Copy) -> bool {
-    found.origin == UnitOrigin::Register && copy.state == CopyState::Present && copy.digest != found.manifest
+fn is_other_content(found: &Package, copy: &Copy) -> bool {
+    found.origin == PackageOrigin::Register
+        && copy.state == CopyState::Present
+        && copy.digest != found.manifest
 }

@@ -11,10 +11,10 @@ use utoipa::ToSchema;
 use super::existing;
 use super::held::{PackageHolder, Pins};
 use crate::keys::{CopyKey, UseKey, below};
-use crate::names::{JobId, TriggerId, UnitId};
+use crate::names::{JobId, PackageId, TriggerId};
 use crate::nodes;
-use crate::record::{CopyState, NodeRef, UnitState};
-use crate::refusal::Rejection;
+use crate::record::{CopyState, NodeRef, PackageState};
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// The jobs, schedules, deployments, running uses and nodes that refer to one package.
@@ -27,7 +27,7 @@ pub struct Refs {
     /// The id of the operation that created the package.
     pub op: String,
     /// The package's recorded state.
-    pub status: UnitState,
+    pub status: PackageState,
     /// The active jobs that were admitted with the package. They may start and restart on it.
     pub jobs: Vec<JobHold>,
     /// The schedules and deployments that hold the package. While there is one, a safe removal is rejected.
@@ -89,27 +89,28 @@ impl Refs {
 }
 
 /// Returns the references to a package. Scope: [`crate::Scope::package`].
-pub fn refs(view: &View, unit: &UnitId) -> Result<Refs, Rejection> {
-    let found = existing(view, unit)?;
-    let Pins { jobs, held_by } = Pins::of(view, unit)?;
+pub fn refs(view: &View, package: &PackageId) -> Result<Refs, Rejection> {
+    let found = existing(view, package)?;
+    let Pins { jobs, held_by } = Pins::of(view, package)?;
     let runs: BTreeMap<String, TriggerId> =
         jobs.iter().map(|(job, pin)| (job.to_string(), pin.trigger.clone())).collect();
     let jobs = jobs.into_iter().map(|(job, pin)| JobHold { job, run: pin.trigger });
-    let uses = view.under::<UseKey>(&below(UseKey::PREFIX, unit))?.into_iter().map(|(key, held)| UseHold {
-        run: runs.get(&key.holder).cloned(),
-        node: key.node,
-        holder: key.holder,
-        attempt: held.attempt,
-        since_ms: held.since_ms,
-    });
+    let uses =
+        view.under::<UseKey>(&below(UseKey::PREFIX, package))?.into_iter().map(|(key, held)| UseHold {
+            run: runs.get(&key.holder).cloned(),
+            node: key.node,
+            holder: key.holder,
+            attempt: held.attempt,
+            since_ms: held.since_ms,
+        });
     let mut nodes = Vec::new();
-    for (key, copy) in view.under::<CopyKey>(&below(CopyKey::PREFIX, unit))? {
+    for (key, copy) in view.under::<CopyKey>(&below(CopyKey::PREFIX, package))? {
         let writer = NodeRef { node: key.node.clone(), incarnation: copy.incarnation };
         nodes.push(NodeHold { node: key.node, status: copy.state, alive: nodes::is_alive(view, &writer)? });
     }
     Ok(Refs {
-        name: unit.name.clone(),
-        version: unit.version.clone(),
+        name: package.name.clone(),
+        version: package.version.clone(),
         op: found.op.clone(),
         status: found.state,
         jobs: jobs.collect(),

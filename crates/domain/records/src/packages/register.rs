@@ -10,13 +10,13 @@
 //! suffice.
 
 use super::copies::{CopyUpdate, write};
-use super::{CopyReport, not_ready, unit_of_op};
+use super::{CopyReport, not_ready, package_of_op};
 use crate::keys::CopyKey;
-use crate::names::UnitId;
+use crate::names::PackageId;
 use crate::nodes;
 use crate::plan::Plan;
-use crate::record::{CopyState, Unit, UnitOrigin, UnitState};
-use crate::refusal::Rejection;
+use crate::record::{CopyState, Package, PackageOrigin, PackageState};
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// N1: records the digest of the files that this node found in its directory. Scope: [`crate::Scope::package`].
@@ -29,21 +29,24 @@ pub fn inspected(view: &View, report: &CopyReport, digest: &str, bytes: u64) -> 
 
 /// N1: records that this node has adopted the files with this digest as its copy. Scope: [`crate::Scope::package`].
 pub fn adopted(view: &View, report: &CopyReport, digest: &str, bytes: u64) -> Result<Plan<()>, Rejection> {
-    let unit = registering(view, report)?;
-    if unit.manifest.as_deref() != Some(digest) {
-        return Err(Rejection::wrong_state(format!("{} was not announced with this content", report.unit)));
+    let package = registering(view, report)?;
+    if package.manifest.as_deref() != Some(digest) {
+        return Err(Rejection::wrong_state(format!(
+            "{} was not announced with this content",
+            report.package
+        )));
     }
     let update =
         CopyUpdate { bytes_done: bytes, digest: Some(digest), ..CopyUpdate::new(CopyState::Present) };
     write(view, report, update)
 }
 
-fn registering(view: &View, report: &CopyReport) -> Result<Unit, Rejection> {
-    let (_, unit) = unit_of_op(view, &report.unit, &report.op)?;
-    if unit.origin == UnitOrigin::Register && unit.state == UnitState::Creating {
-        return Ok(unit.value);
+fn registering(view: &View, report: &CopyReport) -> Result<Package, Rejection> {
+    let (_, package) = package_of_op(view, &report.package, &report.op)?;
+    if package.origin == PackageOrigin::Register && package.state == PackageState::Creating {
+        return Ok(package.value);
     }
-    Err(not_ready(&report.unit, "is not being registered"))
+    Err(not_ready(&report.package, "is not being registered"))
 }
 
 /// The reports of the live targets of a register operation.
@@ -59,16 +62,16 @@ pub struct Inspections {
 
 /// Collects the reports of the live targets. Records of an earlier incarnation are ignored.
 /// Scope: [`crate::Scope::package`].
-pub fn inspections(view: &View, unit: &UnitId, op: &str) -> Result<Inspections, Rejection> {
-    let (_, found) = unit_of_op(view, unit, op)?;
-    if found.state != UnitState::Creating {
+pub fn inspections(view: &View, package: &PackageId, op: &str) -> Result<Inspections, Rejection> {
+    let (_, found) = package_of_op(view, package, op)?;
+    if found.state != PackageState::Creating {
         let reason = found.error.clone().unwrap_or_else(|| "it is being removed".into());
-        return Err(Rejection::fenced(format!("{unit} is no longer being registered: {reason}")));
+        return Err(Rejection::fenced(format!("{package} is no longer being registered: {reason}")));
     }
     let mut reports = Inspections::default();
     for target in &found.targets {
         let Some(now) = nodes::current(view, target)? else { continue };
-        let row = view.get(&CopyKey::new(unit, target))?;
+        let row = view.get(&CopyKey::new(package, target))?;
         let row = row.filter(|row| row.op == op && row.incarnation == now.incarnation);
         match row.map(|row| row.value) {
             Some(row) if row.state == CopyState::Failed => {
@@ -85,10 +88,10 @@ pub fn inspections(view: &View, unit: &UnitId, op: &str) -> Result<Inspections, 
 
 /// True if the package is or has been READY under its operation id. Only then may a node delete registered files, which
 /// a user put there.
-pub const fn was_ready(unit: &Unit) -> bool {
-    match unit.state {
-        UnitState::Creating => false,
-        UnitState::Ready | UnitState::Removing => true,
-        UnitState::Purging => !unit.aborted,
+pub const fn was_ready(package: &Package) -> bool {
+    match package.state {
+        PackageState::Creating => false,
+        PackageState::Ready | PackageState::Removing => true,
+        PackageState::Purging => !package.aborted,
     }
 }

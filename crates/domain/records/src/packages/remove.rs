@@ -9,19 +9,19 @@ use super::publish::settle_request;
 use super::refs::{Refs, refs};
 use super::register::was_ready;
 use super::{existing, start_removal};
-use crate::keys::{PinKey, UnitKey, below};
-use crate::names::UnitId;
+use crate::keys::{PackageKey, PinKey, below};
+use crate::names::PackageId;
 use crate::ownership::Actor;
 use crate::plan::{Plan, TxnBuilder};
-use crate::record::{ReqOutcome, Unit, UnitState};
-use crate::refusal::{Class, Rejection};
+use crate::record::{Package, PackageState, ReqOutcome};
+use crate::rejection::{Class, Rejection};
 use crate::view::View;
 
 /// A request to remove a package.
 #[derive(Debug, Clone)]
 pub struct Remove {
     /// The package to remove.
-    pub unit: UnitId,
+    pub package: PackageId,
     /// If set, the package is removed only if it has this operation id.
     pub op: Option<String>,
     /// The reason, which is stored in the package's record.
@@ -34,7 +34,7 @@ pub struct Removal {
     /// The package's operation id, with which a caller waits for the removal of exactly this package.
     pub op: String,
     /// The package's new state.
-    pub state: UnitState,
+    pub state: PackageState,
     /// The references to the package. A forced removal does not wait for them.
     pub refs: Refs,
 }
@@ -50,9 +50,9 @@ pub struct Preview {
     /// The id of the operation that created the package.
     pub op: String,
     /// The package's current state.
-    pub from: UnitState,
+    pub from: PackageState,
     /// The state that the removal would set.
-    pub to: UnitState,
+    pub to: PackageState,
     /// Jobs and running uses that a safe removal would wait for.
     pub waits_for: Vec<String>,
     /// Running uses that a forced removal would end.
@@ -68,24 +68,24 @@ pub struct Preview {
 pub fn remove(view: &View, request: &Remove) -> Result<Plan<Removal>, Rejection> {
     let (key, found) = find(view, request)?;
     let removal = |state| {
-        let refs = Refs { status: state, ..refs(view, &request.unit)? };
+        let refs = Refs { status: state, ..refs(view, &request.package)? };
         Ok::<_, Rejection>(Removal { op: found.op.clone(), state, refs })
     };
     match found.state {
-        UnitState::Removing | UnitState::Purging => Ok(Plan::already(removal(found.state)?)),
-        UnitState::Creating => Err(Rejection::new(
+        PackageState::Removing | PackageState::Purging => Ok(Plan::already(removal(found.state)?)),
+        PackageState::Creating => Err(Rejection::new(
             Class::InProgress,
             format!(
                 "{} is being created by node {}: wait, or force the removal",
-                request.unit, found.coordinator.node
+                request.package, found.coordinator.node
             ),
         )),
-        UnitState::Ready => {
-            let Some(txn) = unless_held(view, &request.unit)? else {
-                return Err(held_error(view, view, &request.unit)?);
+        PackageState::Ready => {
+            let Some(txn) = unless_held(view, &request.package)? else {
+                return Err(held_error(view, view, &request.package)?);
             };
             let txn = start_removal(view, txn, &key, &found, &request.reason);
-            Ok(txn.returning(removal(UnitState::Removing)?))
+            Ok(txn.returning(removal(PackageState::Removing)?))
         }
     }
 }
@@ -94,8 +94,8 @@ pub fn remove(view: &View, request: &Remove) -> Result<Plan<Removal>, Rejection>
 /// user may read. Scope: [`crate::Scope::package`].
 pub fn check_unheld(view: &View, shown: &View, request: &Remove) -> Result<(), Rejection> {
     let (_, found) = find(view, request)?;
-    if found.state == UnitState::Ready && !held_by(view, &request.unit)?.is_empty() {
-        return Err(held_error(view, shown, &request.unit)?);
+    if found.state == PackageState::Ready && !held_by(view, &request.package)?.is_empty() {
+        return Err(held_error(view, shown, &request.package)?);
     }
     Ok(())
 }
@@ -108,12 +108,14 @@ pub fn remove_as(
     request: &Remove,
     actor: &Actor,
 ) -> Result<Plan<Removal>, Rejection> {
-    let unit = &request.unit;
-    actor.check(view, &UnitKey::new(unit))?;
-    if actor.is_restricted() && super::is_content_named(unit) && view.count(&below(PinKey::PREFIX, unit))? > 0
+    let package = &request.package;
+    actor.check(view, &PackageKey::new(package))?;
+    if actor.is_restricted()
+        && super::is_content_named(package)
+        && view.count(&below(PinKey::PREFIX, package))? > 0
     {
         return Err(Rejection::wrong_state(format!(
-            "package {unit} is a local file of a job, and is removed by itself when no job needs it"
+            "package {package} is a local file of a job, and is removed by itself when no job needs it"
         )));
     }
     check_unheld(view, shown, request)?;
@@ -126,25 +128,25 @@ pub fn remove_as(
 /// A restricted user must own the package, and no job may have pinned it: the removal would kill that job.
 pub fn force_remove_as(view: &View, request: &Remove, actor: &Actor) -> Result<Plan<Removal>, Rejection> {
     let (key, found) = find(view, request)?;
-    actor.check_force_remove(view, &request.unit)?;
-    let pins = below(PinKey::PREFIX, &request.unit);
-    let state = UnitState::Purging;
-    let held = Refs { status: state, ..refs(view, &request.unit)? };
+    actor.check_force_remove(view, &request.package)?;
+    let pins = below(PinKey::PREFIX, &request.package);
+    let state = PackageState::Purging;
+    let held = Refs { status: state, ..refs(view, &request.package)? };
     let outcome = Removal { op: found.op.clone(), state, refs: held };
-    if found.state == UnitState::Purging {
+    if found.state == PackageState::Purging {
         return Ok(Plan::already(outcome));
     }
     let mut record = found.value.clone();
-    record.aborted = found.state == UnitState::Creating;
-    record.state = UnitState::Purging;
+    record.aborted = found.state == PackageState::Creating;
+    record.state = PackageState::Purging;
     record.error = Some(request.reason.clone());
     let mut txn = TxnBuilder::new()
         .if_unchanged(&key, &found)
         .when(actor.is_restricted(), |txn| txn.if_prefix_empty(&pins));
-    if found.state == UnitState::Creating {
+    if found.state == PackageState::Creating {
         txn = settle_request(view, txn, &found, ReqOutcome::Failed(request.reason.clone()))?;
     }
-    Ok(txn.put_unit(view, &key, &record).delete_prefix(&pins).returning(outcome))
+    Ok(txn.put_package(view, &key, &record).delete_prefix(&pins).returning(outcome))
 }
 
 /// Fails if the package has been READY. Followed by [`force_remove_as`] on the same view, it aborts a create operation
@@ -154,7 +156,7 @@ pub fn check_abortable(view: &View, request: &Remove) -> Result<(), Rejection> {
     if was_ready(&found) {
         return Err(Rejection::wrong_state(format!(
             "{} is already created: remove it instead",
-            request.unit
+            request.package
         )));
     }
     Ok(())
@@ -166,12 +168,12 @@ pub fn preview(view: &View, request: &Remove, forced: bool) -> Result<Preview, R
     let plan =
         if forced { force_remove_as(view, request, &Actor::ANONYMOUS)? } else { remove(view, request)? };
     let Removal { op, state, .. } = plan.into_result(view.revision());
-    let refs = refs(view, &request.unit)?;
+    let refs = refs(view, &request.package)?;
     let running = refs.uses.iter().map(|hold| format!("{} on {}", hold.holder, hold.node)).collect();
-    let waits = state == UnitState::Removing;
+    let waits = state == PackageState::Removing;
     Ok(Preview {
-        name: request.unit.name.clone(),
-        version: request.unit.version.clone(),
+        name: request.package.name.clone(),
+        version: request.package.version.clone(),
         op,
         from: refs.status,
         to: state,
@@ -182,10 +184,13 @@ pub fn preview(view: &View, request: &Remove, forced: bool) -> Result<Preview, R
     })
 }
 
-fn find(view: &View, request: &Remove) -> Result<(UnitKey, Stored<Unit>), Rejection> {
-    let found = existing(view, &request.unit)?;
+fn find(view: &View, request: &Remove) -> Result<(PackageKey, Stored<Package>), Rejection> {
+    let found = existing(view, &request.package)?;
     if request.op.as_ref().is_some_and(|op| *op != found.op) {
-        return Err(Rejection::not_found(format!("package {} was removed and created again", request.unit)));
+        return Err(Rejection::not_found(format!(
+            "package {} was removed and created again",
+            request.package
+        )));
     }
-    Ok((UnitKey::new(&request.unit), found))
+    Ok((PackageKey::new(&request.package), found))
 }

@@ -8,13 +8,15 @@ use kv_types::LeaseId;
 use super::content_named::{check_content, check_owner, is_content_named};
 use super::hold_manifest;
 use super::spread::{Goal, Sites};
-use crate::keys::{NameKey, NodeKey, ReqKey, UnitKey};
-use crate::names::UnitId;
+use crate::keys::{NameKey, NodeKey, PackageKey, ReqKey};
+use crate::names::PackageId;
 use crate::nodes;
 use crate::ownership::Actor;
 use crate::plan::{Plan, TxnBuilder};
-use crate::record::{Manifest, NameHolder, NodeRef, Policy, Req, ReqOutcome, Unit, UnitOrigin, UnitState};
-use crate::refusal::{Class, Rejection};
+use crate::record::{
+    Manifest, NameHolder, NodeRef, Package, PackageOrigin, PackageState, Policy, Req, ReqOutcome,
+};
+use crate::rejection::{Class, Rejection};
 use crate::view::View;
 
 /// Selects the nodes that should hold a package.
@@ -33,11 +35,11 @@ pub enum Targets {
 #[derive(Debug, Clone)]
 pub struct Reserve {
     /// The package's name and version.
-    pub unit: UnitId,
+    pub package: PackageId,
     /// The new operation id: 32 random hex digits.
     pub op: String,
     /// How the package is created.
-    pub origin: UnitOrigin,
+    pub origin: PackageOrigin,
     /// The live node that coordinates the operation.
     pub coordinator: NodeRef,
     /// The digest and the file list, if they are already known.
@@ -56,7 +58,7 @@ pub struct Reserve {
     pub from: Option<String>,
     /// The user who owns the package, and its name if that is new.
     pub actor: Actor,
-    /// The value of [`Unit::records_modes`].
+    /// The value of [`Package::records_modes`].
     pub records_modes: bool,
 }
 
@@ -83,19 +85,19 @@ pub enum Reserved {
     },
 }
 
-/// Checks that the actor may create `unit`. A new version requires owning the name, because it could become the `latest`
+/// Checks that the actor may create `package`. A new version requires owning the name, because it could become the `latest`
 /// that other users' jobs run. Offering an existing package again changes nothing. Scope: [`crate::Scope::package`].
-pub fn check_create(view: &View, unit: &UnitId, actor: &Actor) -> Result<(), Rejection> {
-    if is_content_named(unit) || view.created_at(&UnitKey::new(unit))?.is_some() {
+pub fn check_create(view: &View, package: &PackageId, actor: &Actor) -> Result<(), Rejection> {
+    if is_content_named(package) || view.created_at(&PackageKey::new(package))?.is_some() {
         return Ok(());
     }
-    actor.check(view, &NameKey::of(&unit.name))
+    actor.check(view, &NameKey::of(&package.name))
 }
 
 /// Reserves name and version. Scope: [`crate::Scope::package`], the manifest, the request.
 pub fn reserve_package(view: &View, request: &Reserve) -> Result<Plan<Reserved>, Rejection> {
     let (actor, records_modes) = (&request.actor, request.records_modes);
-    let key = UnitKey::new(&request.unit);
+    let key = PackageKey::new(&request.package);
     let found = view.get(&key)?;
     if let Some(found) = &found
         && found.op == request.op
@@ -108,34 +110,34 @@ pub fn reserve_package(view: &View, request: &Reserve) -> Result<Plan<Reserved>,
     if let Some(found) = &found {
         return occupied(view, request, found).map(Plan::already);
     }
-    check_create(view, &request.unit, actor)?;
-    check_owner(&request.unit, actor)?;
-    if actor.is_restricted() && is_content_named(&request.unit) {
-        check_content(&request.unit, request.manifest.as_ref().map(|(_, manifest)| manifest))?;
+    check_create(view, &request.package, actor)?;
+    check_owner(&request.package, actor)?;
+    if actor.is_restricted() && is_content_named(&request.package) {
+        check_content(&request.package, request.manifest.as_ref().map(|(_, manifest)| manifest))?;
     }
     nodes::check_alive(view, &request.coordinator)?;
-    let mut unit = Unit { extra: actor.stamp(), ..new_unit(request) };
-    let targets = choose_targets(view, request, &unit)?;
-    unit.targets.clone_from(&targets);
-    unit.set_for_all_nodes(request.targets == Targets::Live);
+    let mut package = Package { extra: actor.stamp(), ..new_package(request) };
+    let targets = choose_targets(view, request, &package)?;
+    package.targets.clone_from(&targets);
+    package.set_for_all_nodes(request.targets == Targets::Live);
     let txn = TxnBuilder::new()
         .if_absent(&key)
         .if_created_at(&NodeKey::new(&request.coordinator.node), request.coordinator.incarnation);
-    let txn = take_name(view, txn, &request.unit, actor)?;
+    let txn = take_name(view, txn, &request.package, actor)?;
     let txn = match &request.manifest {
-        Some((digest, manifest)) => hold_manifest(view, txn, &request.unit, digest, manifest)?,
+        Some((digest, manifest)) => hold_manifest(view, txn, &request.package, digest, manifest)?,
         None => txn,
     };
     let txn = remember_request(view, txn, request)?;
-    unit.set_records_modes(records_modes);
-    Ok(txn.put_unit(view, &key, &unit).returning(Reserved::Started { targets }))
+    package.set_records_modes(records_modes);
+    Ok(txn.put_package(view, &key, &package).returning(Reserved::Started { targets }))
 }
 
-fn new_unit(request: &Reserve) -> Unit {
+fn new_package(request: &Reserve) -> Package {
     let manifest = request.manifest.as_ref();
-    Unit {
+    Package {
         op: request.op.clone(),
-        state: UnitState::Creating,
+        state: PackageState::Creating,
         origin: request.origin,
         coordinator: request.coordinator.clone(),
         epoch: 1,
@@ -159,7 +161,7 @@ fn new_unit(request: &Reserve) -> Unit {
 fn earlier_outcome(
     view: &View,
     request: &Reserve,
-    found: Option<&Stored<Unit>>,
+    found: Option<&Stored<Package>>,
 ) -> Result<Option<Reserved>, Rejection> {
     let Some((id, _)) = &request.request else { return Ok(None) };
     let Some(earlier) = view.get(&ReqKey { request: id.clone() })? else { return Ok(None) };
@@ -167,8 +169,8 @@ fn earlier_outcome(
         let text = format!("request id {id} was already used for {purpose}: use another request id");
         Rejection::new(Class::Different, text)
     };
-    if earlier.unit != request.unit {
-        return Err(already_used(&earlier.unit.to_string()));
+    if earlier.package != request.package {
+        return Err(already_used(&earlier.package.to_string()));
     }
     let offered_digest = request.manifest.as_ref().map(|(digest, _)| digest);
     match &earlier.outcome {
@@ -176,13 +178,13 @@ fn earlier_outcome(
             // A request that has its files in the body has no digest until they are received.
             (Some(_), Some(found)) if found.manifest.is_none() => occupied(view, request, found).map(Some),
             (Some(_), Some(found)) if found.manifest.as_ref() != offered_digest => {
-                Err(already_used(&format!("{} with other content", request.unit)))
+                Err(already_used(&format!("{} with other content", request.package)))
             }
             _ => Ok(Some(Reserved::Joined { op: earlier.op.clone() })),
         },
         ReqOutcome::Ok => match found {
             // The request's record has no digest, and the package may have been removed and created again since.
-            Some(found) if matches!(found.state, UnitState::Creating | UnitState::Ready) => {
+            Some(found) if matches!(found.state, PackageState::Creating | PackageState::Ready) => {
                 occupied(view, request, found).map(Some)
             }
             _ => Ok(Some(Reserved::Ready { op: earlier.op.clone(), digest: offered_digest.cloned() })),
@@ -192,49 +194,54 @@ fn earlier_outcome(
 }
 
 /// Returns the result for a name and version that already exist, which depends on that package's state.
-fn occupied(view: &View, request: &Reserve, found: &Stored<Unit>) -> Result<Reserved, Rejection> {
-    let unit = &request.unit;
+fn occupied(view: &View, request: &Reserve, found: &Stored<Package>) -> Result<Reserved, Rejection> {
+    let package = &request.package;
     match found.state {
-        UnitState::Ready => match (&request.manifest, &found.manifest) {
+        PackageState::Ready => match (&request.manifest, &found.manifest) {
             (Some((ours, _)), Some(theirs)) if ours != theirs => Err(Rejection::new(
                 Class::Exists,
-                format!("{unit} already exists with other content: remove it first or use another version"),
+                format!("{package} already exists with other content: remove it first or use another version"),
             )),
             _ => Ok(Reserved::Ready { op: found.op.clone(), digest: found.manifest.clone() }),
         },
-        UnitState::Creating if nodes::is_alive(view, &found.coordinator)? => Err(Rejection::new(
+        PackageState::Creating if nodes::is_alive(view, &found.coordinator)? => Err(Rejection::new(
             Class::InProgress,
-            format!("{unit} already exists: it is being created by node {}", found.coordinator.node),
+            format!("{package} already exists: it is being created by node {}", found.coordinator.node),
         )),
-        UnitState::Creating => Err(Rejection::new(
+        PackageState::Creating => Err(Rejection::new(
             Class::InProgress,
             format!(
-                "{unit} is being created by node {}, which was lost: the operation will be rolled back shortly",
+                "{package} is being created by node {}, which was lost: the operation will be rolled back shortly",
                 found.coordinator.node
             ),
         )
         .for_now()),
-        UnitState::Removing => {
-            Err(Rejection::new(Class::Removing, format!("{unit} is being removed and still in use: try again later")))
+        PackageState::Removing => {
+            Err(Rejection::new(Class::Removing, format!("{package} is being removed and still in use: try again later")))
         }
-        UnitState::Purging => {
-            Err(Rejection::new(Class::Removing, format!("{unit} is being deleted on its nodes: try again later"))
+        PackageState::Purging => {
+            Err(Rejection::new(Class::Removing, format!("{package} is being deleted on its nodes: try again later"))
                 .for_now())
         }
     }
 }
 
 /// Reserves the lower-case name. If another version has already done so, requires that its record is unchanged.
-fn take_name(view: &View, txn: TxnBuilder, unit: &UnitId, actor: &Actor) -> Result<TxnBuilder, Rejection> {
-    let key = NameKey::of(&unit.name);
+fn take_name(
+    view: &View,
+    txn: TxnBuilder,
+    package: &PackageId,
+    actor: &Actor,
+) -> Result<TxnBuilder, Rejection> {
+    let key = NameKey::of(&package.name);
     match view.get(&key)? {
-        Some(held) if held.name == unit.name => Ok(txn.if_unchanged(&key, &held)),
+        Some(held) if held.name == package.name => Ok(txn.if_unchanged(&key, &held)),
         Some(held) => Err(Rejection::new(
             Class::NameCase,
-            format!("package {} exists: {} differs from it only in letter case", held.name, unit.name),
+            format!("package {} exists: {} differs from it only in letter case", held.name, package.name),
         )),
         None => {
-            let record = NameHolder { name: unit.name.clone(), extra: actor.stamp() };
+            let record = NameHolder { name: package.name.clone(), extra: actor.stamp() };
             Ok(txn.if_absent(&key).put(&key, &record))
         }
     }
@@ -244,10 +251,10 @@ fn remember_request(view: &View, txn: TxnBuilder, request: &Reserve) -> Result<T
     let Some((id, lease)) = &request.request else { return Ok(txn) };
     let key = ReqKey { request: id.clone() };
     debug_assert!(view.get(&key)?.is_none(), "a known request id is handled before the reservation");
-    let kind = if request.origin == UnitOrigin::Register { "register" } else { "create" };
+    let kind = if request.origin == PackageOrigin::Register { "register" } else { "create" };
     let record = Req {
         kind: kind.into(),
-        unit: request.unit.clone(),
+        package: request.package.clone(),
         op: request.op.clone(),
         outcome: ReqOutcome::Running,
         extra: Default::default(),
@@ -255,10 +262,10 @@ fn remember_request(view: &View, txn: TxnBuilder, request: &Reserve) -> Result<T
     Ok(txn.if_absent(&key).put_leased(&key, &record, *lease))
 }
 
-fn choose_targets(view: &View, request: &Reserve, unit: &Unit) -> Result<Vec<String>, Rejection> {
-    let live: Vec<String> = nodes::live_servers(view)?.into_iter().map(|(id, _)| id.node).collect();
+fn choose_targets(view: &View, request: &Reserve, package: &Package) -> Result<Vec<String>, Rejection> {
+    let live: Vec<String> = nodes::live_nodes(view)?.into_iter().map(|(id, _)| id.node).collect();
     if live.is_empty() {
-        return Err(no_server_node());
+        return Err(no_live_node());
     }
     match &request.targets {
         Targets::Live => Ok(sorted(live)),
@@ -275,9 +282,9 @@ fn choose_targets(view: &View, request: &Reserve, unit: &Unit) -> Result<Vec<Str
         }
         Targets::Some(count) => {
             let (sites, first) = (Sites::of(view)?, request.coordinator.node.as_str());
-            let goal = Goal { copies: *count as usize, spreads: true }.kept(unit);
+            let goal = Goal { copies: *count as usize, spreads: true }.kept(package);
             let mut targets = vec![first.to_owned()];
-            targets.extend(sites.additions(unit, goal, &[first], |_| true).map(Into::into));
+            targets.extend(sites.additions(package, goal, &[first], |_| true).map(Into::into));
             Ok(targets)
         }
     }
@@ -289,9 +296,9 @@ fn sorted(mut names: Vec<String>) -> Vec<String> {
 }
 
 /// Returns the error for a cluster without a live node.
-fn no_server_node() -> Rejection {
+fn no_live_node() -> Rejection {
     Rejection::new(
-        Class::NoServerNode,
+        Class::NoLiveNode,
         "no node is alive: start a node, or set jobmanager.jobmaster.single.enable=false",
     )
 }

@@ -5,11 +5,11 @@ use semver::Version;
 
 use super::{existing, not_ready};
 use crate::audience::Audience;
-use crate::keys::{UnitKey, versions};
-use crate::names::{LATEST, UnitId, check_name};
+use crate::keys::{PackageKey, versions};
+use crate::names::{LATEST, PackageId, check_name};
 use crate::plan::TxnBuilder;
-use crate::record::{PackageRef, UnitState};
-use crate::refusal::{Class, Rejection};
+use crate::record::{PackageRef, PackageState};
+use crate::rejection::{Class, Rejection};
 use crate::view::View;
 
 /// Returns the READY package that `text` names. Without a version, or with `latest`, it is the newest SemVer release
@@ -22,32 +22,32 @@ pub fn resolve_for(view: &View, text: &str, audience: &Audience) -> Result<Packa
     let (name, version) = text.split_once(':').unwrap_or((text, LATEST));
     check_name(name)?;
     if version != LATEST {
-        return ready_package(view, &UnitId::new(name, version)?);
+        return ready_package(view, &PackageId::new(name, version)?);
     }
-    let mut ready = view.under::<UnitKey>(&versions(name))?;
-    ready.retain(|(_, unit)| unit.state == UnitState::Ready);
-    let releases = ready.iter().filter_map(|(key, unit)| {
-        let release = Version::parse(&key.unit.version).ok().filter(|version| version.pre.is_empty())?;
-        Some((release, key, unit))
+    let mut ready = view.under::<PackageKey>(&versions(name))?;
+    ready.retain(|(_, package)| package.state == PackageState::Ready);
+    let releases = ready.iter().filter_map(|(key, package)| {
+        let release = Version::parse(&key.package.version).ok().filter(|version| version.pre.is_empty())?;
+        Some((release, key, package))
     });
-    let Some((release, key, unit)) = releases.max_by(|a, b| a.0.cmp(&b.0)) else {
+    let Some((release, key, package)) = releases.max_by(|a, b| a.0.cmp(&b.0)) else {
         return Err(Rejection::not_found(format!(
             "package {name} has no release that is READY: specify a version"
         )));
     };
     for (other, record) in &ready {
-        let version = &other.unit.version;
+        let version = &other.package.version;
         if Version::parse(version).is_err()
-            && may_be_newer(version, record.create_revision, &release, unit.create_revision)
+            && may_be_newer(version, record.create_revision, &release, package.create_revision)
         {
             return Err(Rejection::wrong_state(format!(
                 "{name}:latest is ambiguous: {} may be newer than {}, but is not a semantic version such as 1.2.3; \
                  specify a version, or remove {0}",
-                other.unit, key.unit
+                other.package, key.package
             )));
         }
     }
-    Ok(PackageRef { unit: key.unit.clone(), op: unit.op.clone() })
+    Ok(PackageRef { id: key.package.clone(), op: package.op.clone() })
 }
 
 /// Compares a version that is not SemVer with a release. It may be newer if it starts with higher numbers, like `1.1`, `v2` or
@@ -61,12 +61,12 @@ fn may_be_newer(version: &str, created: Revision, release: &Version, released: R
 }
 
 /// Returns a reference to the package, or fails unless it is READY. Scope: the package's key.
-pub fn ready_package(view: &View, unit: &UnitId) -> Result<PackageRef, Rejection> {
-    let found = existing(view, unit)?;
-    if found.state != UnitState::Ready {
-        return Err(not_ready(unit, &format!("is {}", found.state.as_str())));
+pub fn ready_package(view: &View, package: &PackageId) -> Result<PackageRef, Rejection> {
+    let found = existing(view, package)?;
+    if found.state != PackageState::Ready {
+        return Err(not_ready(package, &format!("is {}", found.state.as_str())));
     }
-    Ok(PackageRef { unit: unit.clone(), op: found.value.op })
+    Ok(PackageRef { id: package.clone(), op: found.value.op })
 }
 
 /// Checks that the package is READY with the expected operation id, and adds the precondition that it is unchanged.
@@ -75,12 +75,12 @@ pub(crate) fn guard_ready(
     txn: TxnBuilder,
     package: &PackageRef,
 ) -> Result<TxnBuilder, Rejection> {
-    let key = UnitKey::new(&package.unit);
-    let ready = ready_package(view, &package.unit)?;
+    let key = PackageKey::new(&package.id);
+    let ready = ready_package(view, &package.id)?;
     if ready.op != package.op {
         return Err(Rejection::new(
-            Class::UnitNotReady,
-            format!("package {} was replaced while the run was admitted: try again", package.unit),
+            Class::PackageNotReady,
+            format!("package {} was replaced while the run was admitted: try again", package.id),
         ));
     }
     let found = view.get(&key)?;

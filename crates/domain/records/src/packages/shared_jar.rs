@@ -5,14 +5,14 @@
 
 use kv_client::TypedKey as _;
 
-use super::orphan_jar::JAR_UNIT_PREFIX;
+use super::orphan_jar::JAR_PACKAGE_PREFIX;
 use super::replicate::lacking_holders;
-use crate::keys::{CopyKey, ManifestKey, PinKey, UnitKey, below};
-use crate::names::UnitId;
+use crate::keys::{CopyKey, ManifestKey, PackageKey, PinKey, below};
+use crate::names::PackageId;
 use crate::nodes;
 use crate::ownership::{Actor, Owned as _};
-use crate::record::{CopyState, NodeRef, PackageRef, Unit, UnitOrigin, UnitState};
-use crate::refusal::Rejection;
+use crate::record::{CopyState, NodeRef, Package, PackageOrigin, PackageRef, PackageState};
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// What the records say of a package's copies. They outlive a host that has vanished, and know nothing of new damage.
@@ -26,9 +26,9 @@ pub struct RecordedCopies {
 
 impl RecordedCopies {
     /// Reads the copies of the package whose record is `found`. Scope: the copies and the nodes.
-    pub fn of(view: &View, unit: &UnitId, found: &Unit) -> Result<Self, Rejection> {
+    pub fn of(view: &View, package: &PackageId, found: &Package) -> Result<Self, Rejection> {
         let mut copies = Self::default();
-        for (key, copy) in view.under::<CopyKey>(&below(CopyKey::PREFIX, unit))? {
+        for (key, copy) in view.under::<CopyKey>(&below(CopyKey::PREFIX, package))? {
             let writer = NodeRef { node: key.node.clone(), incarnation: copy.incarnation };
             match copy.state {
                 CopyState::Present if nodes::is_alive(view, &writer)? => copies.holders.push(key.node),
@@ -44,13 +44,13 @@ impl RecordedCopies {
     pub fn suffice(
         &self,
         view: &View,
-        unit: &UnitId,
+        package: &PackageId,
         needed: u32,
         intact: &[String],
     ) -> Result<bool, Rejection> {
         let intact = Vec::from_iter(intact.iter().map(String::as_str));
         let failed = Vec::from_iter(self.failed.iter().map(String::as_str));
-        Ok(!intact.is_empty() && lacking_holders(view, unit, needed, &intact, &failed)?.is_empty())
+        Ok(!intact.is_empty() && lacking_holders(view, package, needed, &intact, &failed)?.is_empty())
     }
 }
 
@@ -66,20 +66,20 @@ pub fn shared_jar(
     copies: u32,
 ) -> Result<Option<PackageRef>, Rejection> {
     let Some(manifest) = view.readable(&ManifestKey { digest: digest.into() })? else { return Ok(None) };
-    for unit in manifest.holders.iter().rev().filter_map(|holder| holder.parse::<UnitId>().ok()) {
-        if !unit.name.starts_with(JAR_UNIT_PREFIX) || !view.has_any(&below(PinKey::PREFIX, &unit))? {
+    for package in manifest.holders.iter().rev().filter_map(|holder| holder.parse::<PackageId>().ok()) {
+        if !package.name.starts_with(JAR_PACKAGE_PREFIX) || !view.has_any(&below(PinKey::PREFIX, &package))? {
             continue;
         }
-        let found = view.readable(&UnitKey::new(&unit))?.filter(|found| {
-            found.state == UnitState::Ready
-                && found.origin == UnitOrigin::Private
+        let found = view.readable(&PackageKey::new(&package))?.filter(|found| {
+            found.state == PackageState::Ready
+                && found.origin == PackageOrigin::Private
                 && found.manifest.as_deref() == Some(digest)
                 && found.owned_by() == actor.owner()
         });
         let Some(found) = found else { continue };
-        let recorded = RecordedCopies::of(view, &unit, &found)?;
-        if recorded.suffice(view, &unit, copies, &recorded.holders)? {
-            return Ok(Some(PackageRef { unit, op: found.value.op }));
+        let recorded = RecordedCopies::of(view, &package, &found)?;
+        if recorded.suffice(view, &package, copies, &recorded.holders)? {
+            return Ok(Some(PackageRef { id: package, op: found.value.op }));
         }
     }
     Ok(None)

@@ -21,8 +21,8 @@ use crate::keys::NodeDrainKey;
 use crate::nodes;
 use crate::parsed::mod_revision;
 use crate::rank::rank;
-use crate::record::{Node, Policy, Unit, UnitOrigin};
-use crate::refusal::Rejection;
+use crate::record::{Node, Package, PackageOrigin, Policy};
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// The number of nodes that keep what a submission has brought. A deployment outlives many failures of hosts.
@@ -46,7 +46,7 @@ pub(super) struct Goal {
 
 impl Goal {
     /// Returns the copies with which a package is READY, and not DEGRADED.
-    pub(super) fn needed(found: &Unit) -> Self {
+    pub(super) fn needed(found: &Package) -> Self {
         match found.policy {
             Policy::Copies(copies) => Self { copies: (copies as usize).max(1), spreads: true },
             policy => Self { copies: required(policy, found.targets.len()), spreads: false },
@@ -54,9 +54,9 @@ impl Goal {
     }
 
     /// Returns the copies that are made, and replaced when they are lost, of a package that needs `self`.
-    pub(super) fn kept(self, package: &Unit) -> Self {
+    pub(super) fn kept(self, package: &Package) -> Self {
         let is_of_a_submission =
-            self.spreads && matches!(package.origin, UnitOrigin::Jar | UnitOrigin::Private);
+            self.spreads && matches!(package.origin, PackageOrigin::Jar | PackageOrigin::Private);
         if (is_of_a_submission || package.is_for_all_nodes()) && self.copies <= KEPT_COPIES {
             Self { copies: KEPT_COPIES, spreads: true }
         } else {
@@ -110,7 +110,7 @@ impl Sites {
     /// Scope: [`crate::Scope::nodes`].
     pub fn of(view: &View) -> Result<Self, Rejection> {
         let mut sites = BTreeMap::new();
-        for (id, node) in nodes::live_servers(view)? {
+        for (id, node) in nodes::live_nodes(view)? {
             sites.insert(id.node.clone(), Site::of(view, &id.node, &node)?);
         }
         Ok(Self(sites))
@@ -137,7 +137,7 @@ impl Sites {
     /// disk space, and pass `is_candidate`. Every process computes the same result.
     pub(super) fn additions<'a>(
         &'a self,
-        package: &'a Unit,
+        package: &'a Package,
         goal: Goal,
         holders: &[&str],
         is_candidate: impl Fn(&str) -> bool,
@@ -218,9 +218,9 @@ mod tests {
 
     #[test]
     fn only_a_stored_package_that_says_it_is_for_all_nodes_gains_copies() {
-        let mut package: Unit =
+        let mut package: Package =
             from_bytes(include_bytes!("../../testdata/package-for-all-nodes.json")).unwrap();
-        let kept = |package: &Unit| Goal::needed(package).kept(package).copies;
+        let kept = |package: &Package| Goal::needed(package).kept(package).copies;
         assert_eq!(kept(&package), KEPT_COPIES);
         package.extra.clear();
         assert_eq!(kept(&package), 1);

@@ -3,11 +3,11 @@
 use std::str::FromStr;
 
 use super::spread::required;
-use crate::keys::{CopyKey, UnitKey};
-use crate::names::{UnitId, check_node};
+use crate::keys::{CopyKey, PackageKey};
+use crate::names::{PackageId, check_node};
 use crate::nodes;
-use crate::record::{CopyState, NodeRef, Policy, Unit, UnitState};
-use crate::refusal::Rejection;
+use crate::record::{CopyState, NodeRef, Package, PackageState, Policy};
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// The nodes on which the caller waits for a package.
@@ -52,7 +52,7 @@ pub enum Availability {
         /// The package's operation id. If it changes, the package was replaced.
         op: String,
         /// The package's state.
-        state: UnitState,
+        state: PackageState,
         /// The number of wanted nodes that have the package.
         present: usize,
         /// The number of wanted nodes that must have it.
@@ -68,17 +68,17 @@ pub enum Availability {
 }
 
 /// Returns a package's availability on the wanted nodes. Scope: [`crate::Scope::package`].
-pub fn standing(view: &View, unit: &UnitId, wanted: &NodeSelector) -> Result<Availability, Rejection> {
-    let Some(found) = view.get(&UnitKey::new(unit))? else { return Ok(Availability::Absent) };
+pub fn standing(view: &View, package: &PackageId, wanted: &NodeSelector) -> Result<Availability, Rejection> {
+    let Some(found) = view.get(&PackageKey::new(package))? else { return Ok(Availability::Absent) };
     let reason = || found.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
     match found.state {
-        UnitState::Purging if found.aborted => {
-            return Ok(Availability::Over { why: format!("creating {unit} failed{}", reason()) });
+        PackageState::Purging if found.aborted => {
+            return Ok(Availability::Over { why: format!("creating {package} failed{}", reason()) });
         }
-        UnitState::Removing | UnitState::Purging => {
-            return Ok(Availability::Over { why: format!("{unit} is being removed{}", reason()) });
+        PackageState::Removing | PackageState::Purging => {
+            return Ok(Availability::Over { why: format!("{package} is being removed{}", reason()) });
         }
-        UnitState::Creating | UnitState::Ready => {}
+        PackageState::Creating | PackageState::Ready => {}
     }
     let (nodes, needed) = match wanted {
         NodeSelector::All => targets(view, &found, Policy::All)?,
@@ -87,12 +87,12 @@ pub fn standing(view: &View, unit: &UnitId, wanted: &NodeSelector) -> Result<Ava
     };
     let (mut on, mut missing) = (Vec::new(), Vec::new());
     for node in nodes {
-        match status_on(view, unit, &found, &node)? {
+        match status_on(view, package, &found, &node)? {
             None => on.push(node),
             Some(status) => missing.push((node, status)),
         }
     }
-    if found.state == UnitState::Ready && on.len() >= needed {
+    if found.state == PackageState::Ready && on.len() >= needed {
         return Ok(Availability::Usable { on });
     }
     Ok(Availability::Waiting { op: found.op.clone(), state: found.state, present: on.len(), needed, missing })
@@ -100,14 +100,18 @@ pub fn standing(view: &View, unit: &UnitId, wanted: &NodeSelector) -> Result<Ava
 
 /// Returns the wanted names that are neither a live node, nor a target, nor the node of a copy record.
 /// Scope: [`crate::Scope::package`].
-pub fn unknown_nodes(view: &View, unit: &UnitId, wanted: &NodeSelector) -> Result<Vec<String>, Rejection> {
+pub fn unknown_nodes(
+    view: &View,
+    package: &PackageId,
+    wanted: &NodeSelector,
+) -> Result<Vec<String>, Rejection> {
     let NodeSelector::Named(names) = wanted else { return Ok(Vec::new()) };
-    let found = view.get(&UnitKey::new(unit))?;
+    let found = view.get(&PackageKey::new(package))?;
     let mut unknown = Vec::new();
     for name in names {
         let is_target = found.as_ref().is_some_and(|found| found.targets.contains(name));
-        let has_row = view.get(&CopyKey::new(unit, name))?.is_some();
-        if !is_target && !has_row && !nodes::is_server(view, name)? {
+        let has_row = view.get(&CopyKey::new(package, name))?.is_some();
+        if !is_target && !has_row && !nodes::runs_jobs(view, name)? {
             unknown.push(name.clone());
         }
     }
@@ -115,7 +119,7 @@ pub fn unknown_nodes(view: &View, unit: &UnitId, wanted: &NodeSelector) -> Resul
 }
 
 /// Returns the live targets and how many must have the package. That is at least one, so an empty set never succeeds.
-fn targets(view: &View, found: &Unit, policy: Policy) -> Result<(Vec<String>, usize), Rejection> {
+fn targets(view: &View, found: &Package, policy: Policy) -> Result<(Vec<String>, usize), Rejection> {
     let mut live = Vec::new();
     for target in &found.targets {
         if nodes::current(view, target)?.is_some() {
@@ -127,14 +131,19 @@ fn targets(view: &View, found: &Unit, policy: Policy) -> Result<(Vec<String>, us
 }
 
 /// Returns `None` if the node has the package, and otherwise its status as a message for users.
-fn status_on(view: &View, unit: &UnitId, found: &Unit, node: &String) -> Result<Option<String>, Rejection> {
-    let row = view.get(&CopyKey::new(unit, node))?.filter(|row| row.op == found.op);
+fn status_on(
+    view: &View,
+    package: &PackageId,
+    found: &Package,
+    node: &String,
+) -> Result<Option<String>, Rejection> {
+    let row = view.get(&CopyKey::new(package, node))?.filter(|row| row.op == found.op);
     let Some(row) = row else {
         let lives = nodes::current(view, node)?.is_some();
         return Ok(Some(match (lives, found.targets.contains(node)) {
             (false, _) => "not alive".to_owned(),
             (true, true) => "waiting".to_owned(),
-            (true, false) => format!("not a target: fetch it with metactl icp pull {unit} --node {node}"),
+            (true, false) => format!("not a target: fetch it with metactl icp pull {package} --node {node}"),
         }));
     };
     let writer = NodeRef { node: node.clone(), incarnation: row.incarnation };

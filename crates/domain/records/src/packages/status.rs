@@ -10,11 +10,11 @@ use utoipa::ToSchema;
 use super::existing;
 use super::held::{PackageHolder, Pins};
 use super::spread::{Goal, Sites};
-use crate::keys::{CopyKey, UnitKey, UseKey, below, versions};
-use crate::names::UnitId;
+use crate::keys::{CopyKey, PackageKey, UseKey, below, versions};
+use crate::names::PackageId;
 use crate::nodes;
-use crate::record::{Copy, NodeRef, Unit, UnitState};
-use crate::refusal::Rejection;
+use crate::record::{Copy, NodeRef, Package, PackageState};
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// A status name. The alias keeps serde from borrowing it from the input.
@@ -97,21 +97,21 @@ impl PackageStatus {
 }
 
 /// Returns the status of one package. Scope: [`crate::Scope::package`].
-pub fn package_status(view: &View, unit: &UnitId) -> Result<PackageStatus, Rejection> {
-    Sites::of(view)?.status(view, unit)
+pub fn package_status(view: &View, package: &PackageId) -> Result<PackageStatus, Rejection> {
+    Sites::of(view)?.status(view, package)
 }
 
 impl Sites {
     /// Like [`package_status`], for a caller that examines many packages.
-    pub fn status(&self, view: &View, unit: &UnitId) -> Result<PackageStatus, Rejection> {
-        join(view, self, unit, &existing(view, unit)?)
+    pub fn status(&self, view: &View, package: &PackageId) -> Result<PackageStatus, Rejection> {
+        join(view, self, package, &existing(view, package)?)
     }
 }
 
 /// Returns the status of every package, sorted by name and version. Scope: [`crate::Scope::packages`].
 pub fn packages(view: &View) -> Result<Vec<PackageStatus>, Rejection> {
     let sites = Sites::of(view)?;
-    view.all::<UnitKey>()?.iter().map(|(key, found)| join(view, &sites, &key.unit, found)).collect()
+    view.all::<PackageKey>()?.iter().map(|(key, found)| join(view, &sites, &key.package, found)).collect()
 }
 
 /// Returns the status of every version of a name. Scope: [`crate::Scope::packages`].
@@ -119,9 +119,9 @@ pub fn versions_status(view: &View, name: &str) -> Result<Vec<PackageStatus>, Re
     crate::names::check_name(name)?;
     let sites = Sites::of(view)?;
     let found: Vec<PackageStatus> = view
-        .under::<UnitKey>(&versions(name))?
+        .under::<PackageKey>(&versions(name))?
         .iter()
-        .map(|(key, found)| join(view, &sites, &key.unit, found))
+        .map(|(key, found)| join(view, &sites, &key.package, found))
         .collect::<Result<_, _>>()?;
     if found.is_empty() {
         return Err(Rejection::not_found(format!("there is no package {name}")));
@@ -129,17 +129,22 @@ pub fn versions_status(view: &View, name: &str) -> Result<Vec<PackageStatus>, Re
     Ok(found)
 }
 
-fn join(view: &View, sites: &Sites, unit: &UnitId, found: &Stored<Unit>) -> Result<PackageStatus, Rejection> {
+fn join(
+    view: &View,
+    sites: &Sites,
+    package: &PackageId,
+    found: &Stored<Package>,
+) -> Result<PackageStatus, Rejection> {
     let rows: BTreeMap<String, Stored<Copy>> = view
-        .under::<CopyKey>(&below(CopyKey::PREFIX, unit))?
+        .under::<CopyKey>(&below(CopyKey::PREFIX, package))?
         .into_iter()
         .map(|(key, copy)| (key.node, copy))
         .collect();
-    let expected = if found.state == UnitState::Creating { found.targets.as_slice() } else { &[] };
+    let expected = if found.state == PackageState::Creating { found.targets.as_slice() } else { &[] };
     let names: BTreeSet<&String> = rows.keys().chain(expected).collect();
     let copies: Vec<CopyStatus> = names
         .into_iter()
-        .map(|node| copy_status(view, unit, node, rows.get(node)))
+        .map(|node| copy_status(view, package, node, rows.get(node)))
         .collect::<Result<_, _>>()?;
     let present = copies.iter().filter(|copy| copy.alive && copy.status == "PRESENT");
     let holders: Vec<&str> = present.map(|copy| copy.node.as_str()).collect();
@@ -147,14 +152,14 @@ fn join(view: &View, sites: &Sites, unit: &UnitId, found: &Stored<Unit>) -> Resu
     let lacks_a_possible_copy =
         || sites.additions(found, Goal::needed(found), &holders, has_space).next().is_some();
     let status = match found.state {
-        UnitState::Ready if holders.is_empty() => "LOST",
-        UnitState::Ready if lacks_a_possible_copy() => "DEGRADED",
+        PackageState::Ready if holders.is_empty() => "LOST",
+        PackageState::Ready if lacks_a_possible_copy() => "DEGRADED",
         state => state.as_str(),
     };
-    let Pins { jobs, held_by } = Pins::of(view, unit)?;
+    let Pins { jobs, held_by } = Pins::of(view, package)?;
     Ok(PackageStatus {
-        name: unit.name.clone(),
-        version: unit.version.clone(),
+        name: package.name.clone(),
+        version: package.version.clone(),
         status,
         coordinator: found.coordinator.node.clone(),
         nodes: copies,
@@ -170,11 +175,11 @@ fn join(view: &View, sites: &Sites, unit: &UnitId, found: &Stored<Unit>) -> Resu
 
 pub(super) fn copy_status(
     view: &View,
-    unit: &UnitId,
+    package: &PackageId,
     node: &str,
     row: Option<&Stored<Copy>>,
 ) -> Result<CopyStatus, Rejection> {
-    let uses = view.under::<UseKey>(&crate::keys::uses_on(unit, node))?;
+    let uses = view.under::<UseKey>(&crate::keys::uses_on(package, node))?;
     let holders: Vec<String> = uses.into_iter().map(|(key, _)| key.holder).collect();
     let alive = match row {
         Some(row) => nodes::is_alive(view, &NodeRef { node: node.into(), incarnation: row.incarnation })?,

@@ -5,20 +5,20 @@
 
 use kv_types::{LeaseId, Revision};
 
-use super::{not_ready, unit_of_op};
+use super::{not_ready, package_of_op};
 use crate::keys::{CopyKey, JobOwnerKey, NodeKey, PinKey, UseKey};
-use crate::names::{JobId, UnitId};
+use crate::names::{JobId, PackageId};
 use crate::nodes;
 use crate::plan::{Plan, TxnBuilder};
-use crate::record::{CopyState, NodeRef, UnitState, Use};
-use crate::refusal::Rejection;
+use crate::record::{CopyState, NodeRef, PackageState, Use};
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// A request to begin a use of a node's copy.
 #[derive(Debug, Clone)]
 pub struct BeginUse {
     /// The package's name and version.
-    pub unit: UnitId,
+    pub package: PackageId,
     /// The package's operation id at the job's admission.
     pub op: String,
     /// The node that uses its copy.
@@ -47,24 +47,24 @@ pub fn begin_use(view: &View, request: &BeginUse) -> Result<Plan<()>, Rejection>
     {
         return Err(Rejection::fenced(format!("job {}: epoch {epoch} is no longer current", key.job)));
     }
-    let reject = |reason: &str| Err(not_ready(&request.unit, reason));
-    let Ok((unit_key, unit)) = unit_of_op(view, &request.unit, &request.op) else {
+    let reject = |reason: &str| Err(not_ready(&request.package, reason));
+    let Ok((package_key, package)) = package_of_op(view, &request.package, &request.op) else {
         return reject("no longer exists");
     };
-    let copy_key = CopyKey::new(&request.unit, &request.me.node);
+    let copy_key = CopyKey::new(&request.package, &request.me.node);
     let copy = view.get(&copy_key)?.filter(|copy| copy.op == request.op);
-    let pin_key = request.job.as_ref().map(|job| PinKey::new(&request.unit, job));
+    let pin_key = request.job.as_ref().map(|job| PinKey::new(&request.package, job));
     let pin = match &pin_key {
         Some(key) => view.get(key)?.filter(|pin| pin.op == request.op),
         None => None,
     };
     let pinned = pin.is_some();
-    match unit.state {
-        UnitState::Ready => {}
-        UnitState::Removing if pinned => {}
-        UnitState::Removing => return reject("is being removed"),
-        UnitState::Creating => return reject("is being created"),
-        UnitState::Purging => return reject("is being deleted"),
+    match package.state {
+        PackageState::Ready => {}
+        PackageState::Removing if pinned => {}
+        PackageState::Removing => return reject("is being removed"),
+        PackageState::Creating => return reject("is being created"),
+        PackageState::Purging => return reject("is being deleted"),
     }
     let copy = match copy {
         Some(copy) if copy.state == CopyState::Present => copy,
@@ -74,11 +74,11 @@ pub fn begin_use(view: &View, request: &BeginUse) -> Result<Plan<()>, Rejection>
         _ => {
             return Err(Rejection::not_yet(format!(
                 "package {} is not currently available on node {}",
-                request.unit, request.me.node
+                request.package, request.me.node
             )));
         }
     };
-    let key = UseKey::new(&request.unit, &request.me.node, &request.holder);
+    let key = UseKey::new(&request.package, &request.me.node, &request.holder);
     let found = view.get(&key)?;
     let record = Use {
         op: request.op.clone(),
@@ -92,7 +92,7 @@ pub fn begin_use(view: &View, request: &BeginUse) -> Result<Plan<()>, Rejection>
     }
     let txn = TxnBuilder::new()
         .if_created_at(&NodeKey::new(&request.me.node), request.me.incarnation)
-        .if_unchanged(&unit_key, &unit)
+        .if_unchanged(&package_key, &package)
         .if_unchanged(&copy_key, &copy)
         .if_unchanged(&key, found.as_ref());
     let txn = match (&pin_key, &pin) {
@@ -108,8 +108,8 @@ pub fn begin_use(view: &View, request: &BeginUse) -> Result<Plan<()>, Rejection>
 
 /// Ends a use by this incarnation of the node, once its processes are gone. This is for holders other than jobs, whose
 /// uses end with [`crate::jobs::ended`] or [`crate::jobs::release_job`]. Scope: [`crate::Scope::package`].
-pub fn end_use(view: &View, unit: &UnitId, me: &NodeRef, holder: &str) -> Result<Plan<()>, Rejection> {
-    let key = UseKey::new(unit, &me.node, &holder.to_owned());
+pub fn end_use(view: &View, package: &PackageId, me: &NodeRef, holder: &str) -> Result<Plan<()>, Rejection> {
+    let key = UseKey::new(package, &me.node, &holder.to_owned());
     match view.get(&key)? {
         Some(found) if found.incarnation == me.incarnation => {
             Ok(TxnBuilder::new().if_unchanged(&key, &found).delete(&key).returning(()))

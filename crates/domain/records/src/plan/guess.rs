@@ -11,7 +11,7 @@ use kv_client::{Commit, Kv, KvError, Snapshot};
 use kv_types::{Event, EventKind, KeyRange, KeyValue, Op, Revision, Txn};
 
 use super::{Committed, Failure, MAX_REPLANS, Plan};
-use crate::refusal::{Class, Rejection};
+use crate::rejection::{Class, Rejection};
 use crate::view::{Scope, View};
 
 impl View {

@@ -16,7 +16,7 @@ use thiserror::Error;
 pub use self::builder::TxnBuilder;
 pub(crate) use self::builder::put_kept;
 pub use self::guess::{commit_from_guess, try_commit_on_guess};
-use crate::refusal::{Class, Rejection};
+use crate::rejection::{Class, Rejection};
 use crate::view::{Scope, View};
 
 /// The number of planning attempts after which [`commit`] gives up on failing preconditions.
@@ -126,7 +126,7 @@ pub fn unless_stale<K: TypedKey<Value: PartialEq>, T: Send + 'static>(
 pub enum Failure {
     /// The planner rejected the request.
     #[error(transparent)]
-    Refused(#[from] Rejection),
+    Rejected(#[from] Rejection),
     /// A call to the store failed. The error tells whether the outcome is unknown.
     #[error(transparent)]
     Store(#[from] KvError),

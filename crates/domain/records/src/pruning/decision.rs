@@ -7,10 +7,10 @@ use utoipa::ToSchema;
 
 use super::layout::{Kind, Owner, Place, StateEntry};
 use super::needs::{Needs, doubt};
-use crate::frozen::refuse_if_frozen;
+use crate::frozen::reject_if_frozen;
 use crate::keys::DeploymentKey;
 use crate::record::{Deployment, TimeLimit};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// The most entries that one prune deletes.
@@ -143,7 +143,7 @@ impl<'a> Evidence<'a> {
     fn of(views: &[View], entries: &[(Place<'a>, &StateEntry)]) -> Result<Self, Rejection> {
         let (mut evidence, mut unreadable) = (Self::default(), BTreeSet::new());
         for view in views {
-            refuse_if_frozen(view)?;
+            reject_if_frozen(view)?;
             evidence.needs.add(view)?;
         }
         if let Some(view) = views.last() {

@@ -8,7 +8,7 @@ use super::layout::{Kind, Place, is_key};
 use crate::jobs::NEWEST_STATE;
 use crate::keys::{DeploymentKey, FlinkApplicationKey, FrozenKey, JobKey, ScheduleKey};
 use crate::record::{Deployment, Job, JobSpec, SavedState, StartFrom};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::{Scope, View};
 
 /// Selects the input of [`super::decide`] besides the live jobs, which [`crate::live::load`] adds.

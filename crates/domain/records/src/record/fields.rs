@@ -148,7 +148,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::record::{FlinkJob, Jar, Job, Manifest, NameHolder, Node, Run, RunOptions, RunToken, Unit};
+    use crate::record::{FlinkJob, Jar, Job, Manifest, NameHolder, Node, Package, Run, RunOptions, RunToken};
 
     const JOB: &str = include_str!("../../testdata/job-with-history.json");
     const NODE: &str = include_str!("../../testdata/node-with-security.json");
@@ -185,7 +185,7 @@ mod tests {
         assert!(with::<Job>(JOB, "real_pause_ms", json!("soon")).is_err());
         assert_checked::<Node>(NODE, &[]);
         assert_checked::<Manifest>(include_str!("../../testdata/manifest-with-modes.json"), &[]);
-        assert_checked::<Unit>(include_str!("../../testdata/package-with-modes.json"), &[CREATED_BY]);
+        assert_checked::<Package>(include_str!("../../testdata/package-with-modes.json"), &[CREATED_BY]);
         assert_checked::<FlinkJob>(include_str!("../../testdata/flink-job.json"), &[CREATED_BY]);
         assert_checked::<Jar>(include_str!("../../testdata/jar-with-requirements.json"), &[CREATED_BY]);
         assert_checked::<NameHolder>(r#"{"v":1,"name":"app"}"#, &[CREATED_BY]);

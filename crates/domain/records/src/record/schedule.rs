@@ -9,7 +9,7 @@ use utoipa::ToSchema;
 
 use super::fields::{fields, is_default};
 use super::{Ledger, RunTemplate, TimeLimit};
-use crate::names::{JobId, TriggerId, UnitId};
+use crate::names::{JobId, PackageId, TriggerId};
 
 /// The environment variables with the schedule's name and the due time.
 pub(crate) const SCHEDULE_VARIABLES: [&str; 2] = ["JOB_SCHEDULE", "JOB_SCHEDULED_TIME"];
@@ -326,7 +326,7 @@ impl Schedule {
         JobId::from_random(hash.as_bytes()[..8].iter().fold(1, |bits, byte| (bits << 8) | u128::from(*byte)))
     }
 
-    pub(crate) fn pinned(&self) -> BTreeSet<UnitId> {
-        self.run.packages().into_iter().map(|package| package.unit.clone()).collect()
+    pub(crate) fn pinned(&self) -> BTreeSet<PackageId> {
+        self.run.packages().into_iter().map(|package| package.id.clone()).collect()
     }
 }

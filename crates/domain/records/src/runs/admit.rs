@@ -21,7 +21,7 @@ use crate::record::{
     Application, Capabilities, FailedOn, Hold, Job, JobScaling, JobSpec, Membership, NodeRef, PackageRef,
     Phase, Pin, Run, RunCode, RunOptions, RunOwner, StateCheck, StatePolicy, StatedRequest, TokenEnd,
 };
-use crate::refusal::{Class, Rejection};
+use crate::rejection::{Class, Rejection};
 use crate::time::rfc3339;
 use crate::view::View;
 use crate::{applications, nodes, secrets};
@@ -353,7 +353,7 @@ fn leaves_parallelism_to_flink(Admission { stated, spec, options, .. }: &Admissi
 fn pin_packages(view: &View, mut txn: TxnBuilder, request: &Admission) -> Result<TxnBuilder, Rejection> {
     let packages: BTreeMap<_, _> = std::iter::once(&request.spec.program)
         .chain(&request.spec.class_path)
-        .map(|package| (package.unit.clone(), package))
+        .map(|package| (package.id.clone(), package))
         .collect();
     check_package_count(packages.len() - 1)?;
     let of_job = resembles_deployment(&request.job);
@@ -366,10 +366,10 @@ fn pin_packages(view: &View, mut txn: TxnBuilder, request: &Admission) -> Result
         };
         txn = match &request.pin_holder {
             // That pin holds the package, also if its safe removal has begun.
-            Some(holder) => txn.if_unchanged_since(view, &PinKey::new(&package.unit, holder)),
+            Some(holder) => txn.if_unchanged_since(view, &PinKey::new(&package.id, holder)),
             None => guard_ready(view, txn, package)?,
         };
-        txn = txn.put(&PinKey::new(&package.unit, &request.job), &pin);
+        txn = txn.put(&PinKey::new(&package.id, &request.job), &pin);
     }
     Ok(txn)
 }

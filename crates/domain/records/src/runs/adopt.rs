@@ -7,7 +7,7 @@ use crate::keys::{NodeKey, RunKey, RunOwnerKey};
 use crate::names::TriggerId;
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{NodeRef, Phase, RunOwner};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// Returns the runs in progress that have no owner. Scope: all runs and run owners.

@@ -10,7 +10,7 @@ use crate::plan::{Plan, TxnBuilder};
 use crate::record::{
     Exit, ExitClass, FailureCause, Job, JobState, Phase, Run, RunResult, RunToken, TokenEnd,
 };
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// A request by a run's owner to update the run.

@@ -1,8 +1,8 @@
 //! Identifies the code of a run, from the records that its admission reads anyway.
 
-use crate::keys::UnitKey;
+use crate::keys::PackageKey;
 use crate::record::{JarCode, JobSpec, PackageCode, RunCode, RunTemplate, StatedRequest};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// The longest file name that is recorded. A multipart request can have a far longer one.
@@ -20,10 +20,10 @@ pub(super) fn identify(
     let mut packages = Vec::new();
     for package in &spec.class_path {
         // With another operation id, the version was created again and may have other files.
-        let record = view.get(&UnitKey::new(&package.unit))?.filter(|record| record.op == package.op);
+        let record = view.get(&PackageKey::new(&package.id))?.filter(|record| record.op == package.op);
         let code = PackageCode {
-            name: package.unit.name.clone(),
-            version: package.unit.version.clone(),
+            name: package.id.name.clone(),
+            version: package.id.version.clone(),
             digest: record.and_then(|record| record.value.manifest),
         };
         if !packages.contains(&code) {

@@ -11,7 +11,7 @@ use crate::names::{JobId, TriggerId};
 use crate::ownership::inherit;
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Phase, Run, RunToken, TokenEnd};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// A request to delete a run.

@@ -11,7 +11,7 @@ use crate::keys::{JobKey, RunKey, RunTokenKey};
 use crate::names::{JobId, TriggerId};
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Phase, Run, RunToken, StatedRequest};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::scan::KeyScan;
 use crate::view::View;
 

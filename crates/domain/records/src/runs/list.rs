@@ -6,7 +6,7 @@ use kv_types::Revision;
 use crate::keys::{RunKey, RunOwnerKey};
 use crate::names::TriggerId;
 use crate::record::{NodeRef, Run};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// A run joined with its owner.

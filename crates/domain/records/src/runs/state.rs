@@ -8,7 +8,7 @@ use crate::ownership::Owned;
 use crate::record::{
     FailureCause, Hold, JobState, Phase, Run, RunOptions, RunResult, RunToken, TokenEnd, display_wait_reason,
 };
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 use super::{main_failure, shown_phase};

@@ -5,10 +5,10 @@ use std::time::Duration;
 use super::{Admission, new_job};
 use crate::applications::{FEWER_SLOTS, jvm_port};
 use crate::jobs::why_unplaceable;
-use crate::keys::{SecretKey, UnitKey};
+use crate::keys::{PackageKey, SecretKey};
 use crate::names::JobId;
 use crate::record::{Capabilities, TimeLimit, display_wait_reason};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::{Scope, View};
 use crate::{nodes, quotas};
 
@@ -49,7 +49,7 @@ impl Trial {
         let Admission { spec, options, actor, .. } = &self.request;
         let mut scope = quotas::and_user(Scope::nodes(), actor.owner().unwrap_or(quotas::DEFAULT));
         for package in spec.class_path.iter().chain([&spec.program]) {
-            scope = scope.and_key(&UnitKey::new(&package.unit));
+            scope = scope.and_key(&PackageKey::new(&package.id));
         }
         options
             .secret_names(&spec.configuration)
@@ -115,7 +115,7 @@ impl Trial {
         let mut needed = Capabilities::default();
         needed.insert_flink(line);
         let is_installed =
-            nodes::live_servers(view)?.iter().any(|(_, node)| node.capabilities().covers(&needed));
+            nodes::live_nodes(view)?.iter().any(|(_, node)| node.capabilities().covers(&needed));
         Ok((!is_installed).then(|| {
             format!("no node has Flink {line}: change flink-version, or add it to engine.flink.other-homes")
         }))

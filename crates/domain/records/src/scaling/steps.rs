@@ -10,7 +10,7 @@ use crate::keys::JobKey;
 use crate::names::JobId;
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Job, JobScaling, JobState, RescaleRequest, ScalingDecision, keep_last};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// The job's record is rewritten often, so it keeps only what its deployment may not have copied yet.
@@ -34,11 +34,11 @@ pub fn obstacle(job: &Job) -> Option<String> {
 pub fn request_rescale(view: &View, id: &JobId, request: &RescaleRequest) -> Result<Plan<()>, Rejection> {
     let job = view.get(&JobKey::new(id))?.filter(|job| !job.state.is_terminal());
     let job = job.ok_or_else(|| Rejection::wrong_state(format!("job {id} has ended")))?;
-    let refusal = |reason: &str| Err(Rejection::wrong_state(format!("cannot rescale job {id}: {reason}")));
+    let rejection = |reason: &str| Err(Rejection::wrong_state(format!("cannot rescale job {id}: {reason}")));
     if let Some(reason) = obstacle(&job) {
-        return refusal(&reason);
+        return rejection(&reason);
     } else if job.is_application() && !job.spec.has_adaptive_scheduler() {
-        return refusal("set jobmanager.scheduler to adaptive in its run, or change the run's parallelism");
+        return rejection("set jobmanager.scheduler to adaptive in its run, or change the run's parallelism");
     }
     job.application().iter().try_for_each(|it| applications::check_count(it, request.parallelism))?;
     let mut record = job.value.clone();

@@ -9,7 +9,7 @@ use crate::owner_rights::OwnerRights;
 use crate::ownership::Owned as _;
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Mark, Overlap, RunOrigin, Schedule, ScheduleEntry, ScheduleOutcome, SkipReason};
-use crate::refusal::{Class, Rejection};
+use crate::rejection::{Class, Rejection};
 use crate::runs::admit_run;
 use crate::runs::template::Tick;
 use crate::view::{Scope, View};
@@ -276,7 +276,7 @@ impl Step<'_> {
             return Ok(self.skip(&wanted, reason, note));
         }
         if let Some(package) = self.record.run.unpinned(view, &holder)? {
-            let note = format!("package {} was removed by force: apply the schedule again", package.unit);
+            let note = format!("package {} was removed by force: apply the schedule again", package.id);
             return Ok(self.skip(&wanted, SkipReason::Rejected, note));
         }
         // The due time waits, because a transfer moves a schedule before its packages. Each placement checks the secrets.

@@ -4,7 +4,7 @@ use super::advance::MAX_ACTIVE_IN_BACKFILL;
 use super::change::{ScheduleChanged, ScheduleRequest};
 use super::timetable::{MAX_COUNTED, Timetable};
 use crate::record::{Backfill, BackfillProgress, Mark, RunOrigin, Schedule};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::time::rfc3339;
 
 /// Which due times a backfill runs.

@@ -23,7 +23,7 @@ use crate::plan::{Failure, Plan, TxnBuilder, commit};
 use crate::record::{
     BackfillProgress, RunOrigin, RunTemplate, Schedule, ScheduleEntry, SchedulePolicy, SkipReason, TimeLimit,
 };
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::runs::check_template_name;
 use crate::runs::template::{Difference, between, run_fields};
 use crate::scan::KeyScan;
@@ -183,9 +183,10 @@ pub fn change(view: &View, request: &ScheduleRequest) -> Result<Plan<ScheduleCha
     if txn.is_empty() && stored.as_ref().is_some_and(|stored| stored.value == record) {
         return Ok(Plan::already(changed));
     }
-    for unit in stored.as_ref().map(|stored| stored.pinned()).unwrap_or_default().difference(&record.pinned())
+    for package in
+        stored.as_ref().map(|stored| stored.pinned()).unwrap_or_default().difference(&record.pinned())
     {
-        txn = txn.delete(&PinKey::new(unit, &holder));
+        txn = txn.delete(&PinKey::new(package, &holder));
     }
     let remains = DeletedScheduleKey::new(&request.name);
     if stored.is_none() && view.created_at(&remains)?.is_some() {

@@ -5,7 +5,7 @@ use crate::keys::{DeletedScheduleKey, PinKey, ScheduleKey};
 use crate::ownership::Owned as _;
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{DeletedSchedule, Schedule, SkipReason};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 fn deleted() -> (SkipReason, String) {
@@ -24,7 +24,7 @@ pub(super) fn delete(view: &View, request: &ScheduleRequest) -> Result<Plan<Sche
         let Some(mut record) = view.get(&key)?.map(|stored| stored.value) else {
             return Ok(Plan::already(changed));
         };
-        let pins = record.pinned().iter().map(|unit| PinKey::new(unit, &holder)).collect();
+        let pins = record.pinned().iter().map(|package| PinKey::new(package, &holder)).collect();
         if let Ok(table) = record.timetable() {
             record.resume(&table, request.now_ms);
             changed.warnings = record.withdraw(&table, &deleted(), request.now_ms);

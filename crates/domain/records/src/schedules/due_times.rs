@@ -5,7 +5,7 @@ use utoipa::ToSchema;
 
 use super::ledger::Tables;
 use crate::record::{Mark, Schedule, SkipReason};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 
 /// What has become of a due time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

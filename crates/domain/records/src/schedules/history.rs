@@ -3,7 +3,7 @@
 use super::timetable::Timetable;
 use crate::keys::JobKey;
 use crate::record::{JobState, Mark, RunOrigin, Schedule, ScheduleEntry, ScheduleOutcome, SkipReason};
-use crate::refusal::{Class, Rejection};
+use crate::rejection::{Class, Rejection};
 use crate::time::rfc3339;
 use crate::view::View;
 

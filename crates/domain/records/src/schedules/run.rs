@@ -4,7 +4,7 @@ use super::timetable::Timetable;
 use crate::names::TriggerId;
 use crate::ownership::Actor;
 use crate::record::{ENV_PREFIX, JobSpec, RunTemplate, SCHEDULE_VARIABLES, Schedule, SchedulePolicy};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::runs::template::Tick;
 use crate::runs::{PinnedRuns, Trial};
 use crate::time::{parse_rfc3339, rfc3339};

@@ -4,7 +4,7 @@ use crate::jobs::is_queued;
 use crate::keys::JobKey;
 use crate::names::JobId;
 use crate::record::{Job, JobState, ManualRun, Mark, Schedule, ScheduleEntry, ScheduleOutcome, Stall};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// Returns why a job has never started, unless it only waits for its turn.

@@ -8,7 +8,7 @@ use jiff::{Timestamp, ZonedDateTime, civil};
 
 use super::cron_fields;
 use crate::record::TimeLimit;
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 
 /// The most due times of one preview.
 pub(crate) const MAX_PREVIEW: usize = 1000;

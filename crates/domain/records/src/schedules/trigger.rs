@@ -5,7 +5,7 @@ use super::run::trigger_id;
 use super::timetable::Timetable;
 use crate::names::TriggerId;
 use crate::record::{ManualRun, Mark, Overlap, Schedule};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::time::rfc3339;
 
 /// What a user asks of a run by hand.
@@ -38,7 +38,7 @@ impl Schedule {
                 "schedule {name} has {MAX_REQUESTS} triggered runs that wait"
             )));
         }
-        let refusal = match self.ledger.mark_of(&tables, due_ms) {
+        let rejection = match self.ledger.mark_of(&tables, due_ms) {
             _ if is_extra => None,
             _ if self.has_active_run(&tables, due_ms) => Some("has an active run: wait for it, or cancel it"),
             _ if asked.rerun => None,
@@ -48,8 +48,8 @@ impl Schedule {
             }
             _ => None,
         };
-        if let Some(refusal) = refusal {
-            return Err(Rejection::wrong_state(format!("the due time {} {refusal}", rfc3339(due_ms))));
+        if let Some(rejection) = rejection {
+            return Err(Rejection::wrong_state(format!("the due time {} {rejection}", rfc3339(due_ms))));
         }
         let (trigger, by) = (self.numbered_id(name, due_ms)?, request.actor.name().map(Into::into));
         self.sequence = self.sequence.wrapping_add(1);

@@ -28,7 +28,7 @@ use crate::record::{
     Encrypted, Engine, Job, RunOptions, SECRET_REFERENCE, SealedSecrets, Secret, SecretGrant, StatedRequest,
     secret_reference,
 };
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::tokens::check_owner_name;
 use crate::view::{Scope, View};
 

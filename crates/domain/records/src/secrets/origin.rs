@@ -6,7 +6,7 @@ use kv_client::{Stored, TypedKey as _};
 use crate::keys::JobKey;
 use crate::names::JobId;
 use crate::record::Job;
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::{Scope, View};
 
 /// Selects the records that [`origin`] reads.

@@ -11,7 +11,7 @@ use super::check_use;
 use crate::keys::{SecretGrantKey, SecretKey};
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{Secret, SecretGrant};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 const PREFIX: &str = "retired:";

@@ -13,7 +13,7 @@ use crate::keys::{QuotaKey, TeamKey};
 use crate::ownership::{TeamRights, team_owner};
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{GROUP_PREFIX, Team, UserRole};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::tokens::check_user_name;
 use crate::view::{Scope, View};
 

@@ -13,18 +13,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use kv_client::{Stored, TypedKey};
 
 use crate::keys::{
-    DeploymentKey, JobKey, LoginProviderKey, PinKey, ScheduleKey, SecretGrantKey, SecretKey, TeamKey,
-    UnitKey, below,
+    DeploymentKey, JobKey, LoginProviderKey, PackageKey, PinKey, ScheduleKey, SecretGrantKey, SecretKey,
+    TeamKey, below,
 };
-use crate::names::{JobId, UnitId};
+use crate::names::{JobId, PackageId};
 use crate::ownership::{
     Actor, DELETED_TEAM_PREFIX, Owned, OwnedKey as _, TEAM_PREFIX, Transferable, team_owner,
 };
 use crate::packages::is_named_for;
 use crate::plan::{Plan, TxnBuilder, put_kept};
 use crate::reader::{Reader, scan};
-use crate::record::{Job, PackageRef, RunTemplate, Secret, SecretGrant, Unit, UnitOrigin};
-use crate::refusal::Rejection;
+use crate::record::{Job, Package, PackageOrigin, PackageRef, RunTemplate, Secret, SecretGrant};
+use crate::rejection::Rejection;
 use crate::secrets::{original_name, retire};
 use crate::users::FIRST_ADMIN;
 use crate::view::{Scope, View};
@@ -58,9 +58,9 @@ pub struct Transfer {
     /// Those of them that the user `admin` has without being allowed them.
     used_as_admin: BTreeSet<String>,
     /// The packages of the moving deployments and schedules, each with a user who has applied it.
-    moving_packages: BTreeSet<(UnitId, Option<String>)>,
+    moving_packages: BTreeSet<(PackageId, Option<String>)>,
     /// The packages of other owners' deployments and schedules.
-    staying_packages: BTreeSet<UnitId>,
+    staying_packages: BTreeSet<PackageId>,
     /// The secret of the identity provider's client, which no user hands to a team.
     client_secret: Option<String>,
 }
@@ -72,7 +72,7 @@ impl Transfer {
         named
             .and_all::<SecretGrantKey>()
             .and_all::<LoginProviderKey>()
-            .and_all::<UnitKey>()
+            .and_all::<PackageKey>()
             .and_all::<TeamKey>()
     }
 
@@ -141,15 +141,15 @@ impl Transfer {
     ) -> Result<(), Rejection> {
         let kept = kept.unwrap_or_default();
         for package in run.packages().into_iter().filter(|package| !kept.contains(package)) {
-            if let Some(unit) = view.readable(&UnitKey::new(&package.unit))?
-                && !self.takes(&unit.value)
-                && unit.owned_by() != Some(&self.to)
-                && let Some(team) = unit.team()
+            if let Some(package_record) = view.readable(&PackageKey::new(&package.id))?
+                && !self.takes(&package_record.value)
+                && package_record.owned_by() != Some(&self.to)
+                && let Some(team) = package_record.team()
                 && view.readable(&TeamKey { name: team.into() })?.is_some_and(|team| team.private)
             {
                 return Err(Rejection::wrong_state(format!(
                     "{object} uses package {} of the private team {team}, which another team may not use: give it another package first",
-                    package.unit
+                    package.id
                 )));
             }
         }
@@ -172,13 +172,13 @@ impl Transfer {
     }
 
     fn add_use(&mut self, object: &impl Owned, run: &RunTemplate, applier: Option<&String>) {
-        let packages = run.packages().into_iter().map(|package| package.unit.clone());
+        let packages = run.packages().into_iter().map(|package| package.id.clone());
         if self.takes(object) {
             self.used_secrets.extend(run.options.secret_names(&run.spec.configuration));
         }
         // An interrupted transfer has moved the object already.
         if self.takes(object) || object.owned_by() == Some(&self.to) {
-            self.moving_packages.extend(packages.map(|unit| (unit, applier.cloned())));
+            self.moving_packages.extend(packages.map(|package_id| (package_id, applier.cloned())));
         } else {
             self.staying_packages.extend(packages);
         }
@@ -204,15 +204,15 @@ impl Transfer {
 
     /// A job's local files and its JAR can belong to the user who uploaded them, and not to the job's owner. Such a package follows
     /// the job, and stays while another owner's job has it too.
-    pub fn takes_package(&self, unit: &UnitId, record: &Unit) -> bool {
-        if record.origin != UnitOrigin::Private || record.team().is_some() {
+    pub fn takes_package(&self, package: &PackageId, record: &Package) -> bool {
+        if record.origin != PackageOrigin::Private || record.team().is_some() {
             return self.takes(record);
-        } else if is_named_for(unit, &self.from) {
+        } else if is_named_for(package, &self.from) {
             return true;
         }
         let is_from_applier =
-            self.moving_packages.contains(&(unit.clone(), record.owned_by().map(Into::into)));
-        (self.takes(record) || is_from_applier) && !self.staying_packages.contains(unit)
+            self.moving_packages.contains(&(package.clone(), record.owned_by().map(Into::into)));
+        (self.takes(record) || is_from_applier) && !self.staying_packages.contains(package)
     }
 
     /// True for a secret that the team's jobs will need and may not use yet: the source's own, and one of another owner that
@@ -251,13 +251,13 @@ impl Transfer {
     pub fn hand_over_unshared(
         &self,
         view: &View,
-        keys: &[UnitKey],
+        keys: &[PackageKey],
         jobs: &BTreeSet<JobId>,
     ) -> Result<Plan<()>, Rejection> {
         rewrite(view, keys, |txn, key, package| {
-            let pins = below(PinKey::PREFIX, &key.unit);
+            let pins = below(PinKey::PREFIX, &key.package);
             let is_shared = view.under::<PinKey>(&pins)?.iter().any(|(pin, _)| !jobs.contains(&pin.job));
-            if is_shared || package.origin != UnitOrigin::Private || package.owned_by() == Some(&self.to) {
+            if is_shared || package.origin != PackageOrigin::Private || package.owned_by() == Some(&self.to) {
                 return Ok(None);
             }
             package.set_owner(&self.to);

@@ -23,7 +23,7 @@ fn delete_request() -> Delete {
 /// Admits job 1 under the trigger `t`. Returns the world, the node and the dispatcher.
 fn admitted_job() -> (World, Proc, Proc) {
     let world = World::default();
-    let (a, d) = (world.server("a"), world.dispatcher("d"));
+    let (a, d) = (world.node("a"), world.dispatcher("d"));
     let package = world.package("p:1", &a, "x");
     world.admit(&admit_request("t", job(1), &package, &d));
     (world, a, d)
@@ -163,7 +163,7 @@ fn delete_and_created_exclude_each_other() {
 #[test]
 fn a_late_admission_finds_the_tombstone() {
     let world = World::default();
-    let (a, d, e) = (world.server("a"), world.dispatcher("d"), world.dispatcher("e"));
+    let (a, d, e) = (world.node("a"), world.dispatcher("d"), world.dispatcher("e"));
     let package = world.package("p:1", &a, "x");
     let late = runs::admit_run(&world.view(), &admit_request("t", job(2), &package, &e)).unwrap();
     world.admit(&admit_request("t", job(1), &package, &d));

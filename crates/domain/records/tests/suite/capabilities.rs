@@ -14,19 +14,19 @@ use crate::world::{Proc, World, admit_request, drive_request, job, node};
 /// A cluster with one node that has no capabilities, and a request for job 1.
 fn before_the_upgrade() -> (World, Proc, Admission) {
     let world = World::default();
-    let (old, dispatcher) = (world.server_with_slots("old", 8), world.dispatcher("d"));
+    let (old, dispatcher) = (world.node_with_slots("old", 8), world.dispatcher("d"));
     let request = admit_request("t", job(1), &world.package("p:1", &old, "x"), &dispatcher);
     (world, old, request)
 }
 
 /// Registers a node that has one slot and this capability.
-fn capable_server(world: &World, capability: Capability) -> Proc {
+fn capable_node(world: &World, capability: Capability) -> Proc {
     let slots = 1;
-    let server = world.server_with_slots("new", slots);
+    let process = world.node_with_slots("new", slots);
     let mut record = node(&[Role::Jobmaster], slots, "new-boot");
     record.advertise(capability);
-    world.must(|view| nodes::update(view, &server.me, &record));
-    server
+    world.must(|view| nodes::update(view, &process.me, &record));
+    process
 }
 
 fn drive(world: &World) -> Driven {
@@ -48,7 +48,7 @@ fn a_job_waits_for_a_capable_node() {
     request.requires = Capability::PACKAGE_CLASSES.into();
     world.admit(&request);
     assert_waits(&world, "capabilities package-classes: upgrade a node");
-    let new = capable_server(&world, Capability::PACKAGE_CLASSES);
+    let new = capable_node(&world, Capability::PACKAGE_CLASSES);
     assert_eq!(drive(&world), Driven::Placed(new.me), "although the other node has more free slots");
 }
 
@@ -95,7 +95,7 @@ fn a_misplaced_job_is_not_claimed_and_its_wait_reason_names_the_capability() {
         world.rejection_of(|view| testing::claim(view, &job(1), &old.me, old.lease)).class,
         Class::NotYet
     );
-    capable_server(&world, Capability::PACKAGE_CLASSES);
+    capable_node(&world, Capability::PACKAGE_CLASSES);
     assert_waits(&world, "largest node has 1, among the nodes with the capabilities package-classes");
 }
 

@@ -107,7 +107,7 @@ fn a_job_that_a_stopping_node_releases_is_placed_on_another_node() {
     // The registration still expires with its lease. The node's next incarnation is not stopping.
     cluster.world.kill(&node);
     assert_eq!(cluster.world.rejection_of(|view| nodes::say_stopping(view, &node.me)).class, Class::Fenced);
-    let restarted = cluster.world.server(&node.me.node);
+    let restarted = cluster.world.node(&node.me.node);
     cluster.world.kill(&other);
     let drive = cluster.world.must(|view| jobs::drive(view, &drive_request(&job(1))));
     assert_eq!(drive, Driven::Placed(restarted.me));

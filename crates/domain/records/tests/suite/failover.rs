@@ -44,9 +44,9 @@ pub(crate) fn cluster_with_job() -> OneJobCluster {
 /// Like `cluster_with_job`, but `change` edits the request first.
 pub(crate) fn cluster_with_edited_job(change: impl FnOnce(&mut Admission)) -> OneJobCluster {
     let world = World::default();
-    let (a, b, d) = (world.server("a"), world.server("b"), world.dispatcher("d"));
+    let (a, b, d) = (world.node("a"), world.node("b"), world.dispatcher("d"));
     let package = world.package("p:1", &a, "x");
-    world.must(|view| packages::present(view, &report(&package.unit, &package.op, &b), PACKAGE_BYTES));
+    world.must(|view| packages::present(view, &report(&package.id, &package.op, &b), PACKAGE_BYTES));
     let mut request = admit_request("t", job(1), &package, &d);
     change(&mut request);
     world.admit(&request);
@@ -228,8 +228,8 @@ fn a_job_without_enough_free_slots_waits_with_a_reason() {
 #[test]
 fn a_job_whose_owner_is_unreadable_is_listed_and_cannot_be_claimed() {
     let world = World::default();
-    let (server, dispatcher) = (world.server("n1"), world.dispatcher("d1"));
-    let package = world.package("app:1", &server, "a");
+    let (node, dispatcher) = (world.node("n1"), world.dispatcher("d1"));
+    let package = world.package("app:1", &node, "a");
     for (id, number) in [("t1", 1), ("t2", 2)] {
         world.admit(&admit_request(id, job(number), &package, &dispatcher));
     }
@@ -238,6 +238,6 @@ fn a_job_whose_owner_is_unreadable_is_listed_and_cannot_be_claimed() {
     world.kv.apply_txn(&Txn { success: vec![newer], ..Txn::default() }).unwrap();
     let listed: Vec<_> = jobs::jobs(&world.view()).unwrap().into_iter().map(|job| job.id).collect();
     assert_eq!(listed, [job(1), job(2)]);
-    let rejection = testing::claim(&world.view(), &job(1), &server.me, server.lease).unwrap_err();
+    let rejection = testing::claim(&world.view(), &job(1), &node.me, node.lease).unwrap_err();
     assert_eq!(rejection.class, records::Class::Unreadable, "{rejection}");
 }

@@ -93,8 +93,8 @@ fn a_stored_job_with_a_pending_main_is_read() {
 #[test]
 fn flinks_default_parallelism_applies_unless_the_run_or_the_dispatcher_sets_one() {
     let world = World::default();
-    let (server, dispatcher) = (world.server("n1"), world.dispatcher("d1"));
-    let package = world.package("p:1", &server, "p");
+    let (node, dispatcher) = (world.node("n1"), world.dispatcher("d1"));
+    let package = world.package("p:1", &node, "p");
     // Each case has the engine, the parallelism in the request, the one after the dispatcher's default was applied, and
     // the expected one. `None` leaves the choice to Flink.
     let cases = [

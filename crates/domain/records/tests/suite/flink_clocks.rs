@@ -24,7 +24,7 @@ struct Tracked {
 
 impl Tracked {
     fn new(origin: Option<&str>, interval_ms: u64) -> Self {
-        let program = json!({ "unit": records::UnitId::new("p", "1").unwrap(), "op": "op" });
+        let program = json!({ "unit": records::PackageId::new("p", "1").unwrap(), "op": "op" });
         let spec = json!({
             "name": "Main", "program": program, "jar_file": "a.jar", "parallelism": 1, "savepoint_path": origin,
         });

@@ -46,11 +46,11 @@ fn no_process_can_register_in_a_frozen_cluster() {
 #[test]
 fn giving_up_a_restored_job_fails_it_and_its_run() {
     let world = World::default();
-    let (server, dispatcher) = (world.server("n1"), world.dispatcher("d1"));
-    let package = world.package("app:1", &server, "a");
+    let (node, dispatcher) = (world.node("n1"), world.dispatcher("d1"));
+    let package = world.package("app:1", &node, "a");
     let request = admit_request("t1", job(1), &package, &dispatcher);
     world.admit(&request);
-    world.kill(&server);
+    world.kill(&node);
     world.kill(&dispatcher);
     freeze(&world);
 
@@ -75,8 +75,8 @@ fn a_queued_job_fails_on_resume_only_if_it_must_start_at_most_once() {
     use records::record::RestartStrategy;
 
     let world = World::default();
-    let (server, dispatcher) = (world.server("n1"), world.dispatcher("d1"));
-    let package = world.package("p:1", &server, "p");
+    let (node, dispatcher) = (world.node("n1"), world.dispatcher("d1"));
+    let package = world.package("p:1", &node, "p");
     for (number, restart, fails) in
         [(1, RestartStrategy::None, true), (2, RestartStrategy::OnContainerLoss, false)]
     {

@@ -15,7 +15,7 @@ use crate::world::{FullChecks, NOW_MS, Proc, World, admit_request, drive_request
 fn claimed_with_extra_packages(extra: usize) -> (World, Proc, Vec<PackageRef>, i64) {
     // Skip the slow invariant checks while the packages are created.
     let mut world = World { full_checks: FullChecks::EveryNthRevision(1001), ..World::default() };
-    let (node, dispatcher) = (world.server("n"), world.dispatcher("d"));
+    let (node, dispatcher) = (world.node("n"), world.dispatcher("d"));
     let packages: Vec<_> =
         (0..=extra).map(|n| world.package(&format!("p{n}:1"), &node, &n.to_string())).collect();
     let mut request = admit_request("t", job(1), &packages[0], &dispatcher);
@@ -109,5 +109,5 @@ async fn a_deletion_whose_response_was_lost_succeeds_although_it_then_finds_noth
     let (any_key, times) = ("", 1);
     store.fail_writes(any_key, Fault::AnswerLost, times);
     assert_eq!(records::commit(&store, &scope, delete).await.unwrap().result, "deleted");
-    assert!(matches!(records::commit(&store, &scope, delete).await, Err(records::Failure::Refused(_))));
+    assert!(matches!(records::commit(&store, &scope, delete).await, Err(records::Failure::Rejected(_))));
 }

@@ -60,7 +60,7 @@ fn kinds(health: &ClusterHealth) -> Vec<ReasonKind> {
 fn a_departed_node_is_remembered_until_it_expires_returns_or_is_forgotten() {
     let world = World::default();
     // The lease of the node `keeper` stands in for the retention lease of departures.
-    let [a, b, c, keeper] = ["a", "b", "c", "keeper"].map(|name| world.server(name));
+    let [a, b, c, keeper] = ["a", "b", "c", "keeper"].map(|name| world.node(name));
     assert_eq!(departed(&world), []);
     world.kill(&a);
     stop_at_ms(&world, &b, 5);
@@ -72,7 +72,7 @@ fn a_departed_node_is_remembered_until_it_expires_returns_or_is_forgotten() {
     // `settle_departures` records its last argument as the time at which the lost nodes left. A node that has returned is
     // no longer listed.
     let late = nodes::settle_departures(&world.view(), keeper.lease, 7).unwrap();
-    world.server("c");
+    world.node("c");
     assert!(world.commit(late).is_none(), "c has returned since the plan was made");
     let has_more = world.must(|view| nodes::settle_departures(view, keeper.lease, 9));
     assert!(!has_more);
@@ -91,12 +91,12 @@ fn a_departed_node_is_remembered_until_it_expires_returns_or_is_forgotten() {
 #[test]
 fn departures_and_reasons_are_bounded() {
     let world = World { full_checks: FullChecks::EveryNthRevision(10001), ..World::default() };
-    let keeper = world.server("keeper");
+    let keeper = world.node("keeper");
     for number in 0..MAX_DEPARTED as u64 {
-        stop_at_ms(&world, &world.server(&format!("stopped-{number:03}")), 100 + number);
+        stop_at_ms(&world, &world.node(&format!("stopped-{number:03}")), 100 + number);
     }
     for number in 0..MAX_REASONS_PER_KIND + 2 {
-        world.kill(&world.server(&format!("lost-{number:02}")));
+        world.kill(&world.node(&format!("lost-{number:02}")));
     }
     // One transaction cannot settle them all, but ten are enough.
     let mut rounds = (0..10).map(|_| world.must(|view| nodes::settle_departures(view, keeper.lease, 1)));
@@ -164,15 +164,15 @@ fn lost_nodes_and_packages_degrade_a_cluster_and_a_clean_stop_does_not() {
     let world = World::default();
     let health = || assess(&with_replicas_up(3), Some(&world.view())).unwrap();
     world.dispatcher("d");
-    let holder = world.server("a");
+    let holder = world.node("a");
     world.package("lib:1", &holder, "content");
-    stop_at_ms(&world, &world.server("b"), 1);
+    stop_at_ms(&world, &world.node("b"), 1);
     assert_eq!(health().verdict, ClusterVerdict::Healthy, "{:?}", health());
 
     world.kill(&holder);
     let degraded = health();
     assert_eq!(degraded.verdict, ClusterVerdict::Degraded);
-    assert_eq!(kinds(&degraded), [ReasonKind::NodeLost, ReasonKind::NoServerNode, ReasonKind::PackageLost]);
+    assert_eq!(kinds(&degraded), [ReasonKind::NodeLost, ReasonKind::NoLiveNode, ReasonKind::PackageLost]);
     assert_eq!(degraded.reasons[2].subject.as_deref(), Some("lib:1"));
     assert!(degraded.reasons[2].text.ends_with("such as a"), "the reason must name node a: {degraded:?}");
 
@@ -187,7 +187,7 @@ fn lost_nodes_and_packages_degrade_a_cluster_and_a_clean_stop_does_not() {
 fn the_failed_probes_of_one_flink_cluster_are_one_reason() {
     let world = World::default();
     for name in ["a", "b", "c"] {
-        let me = world.server(name).me;
+        let me = world.node(name).me;
         let mut record = world.view().get(&NodeKey::new(&me.node)).unwrap().unwrap().value;
         record.flink = Some("flink:8081".into());
         world.must(|view| nodes::update(view, &me, &record));
@@ -213,7 +213,7 @@ fn a_replaced_host_that_connects_degrades_the_cluster() {
 #[test]
 fn an_overloaded_replica_or_dispatcher_degrades_the_cluster_until_it_recovers() {
     let (world, mut observed) = (World::default(), with_replicas_up(3));
-    let me = world.server("d1").me;
+    let me = world.node("d1").me;
     observed.replicas[1].rejected_work = Some("writes".into());
     world.must(|view| nodes::report_overload(view, &me, Some("lists")));
     let health = assess(&observed, Some(&world.view())).unwrap();
@@ -238,7 +238,7 @@ fn unrepaired_damage_degrades_a_store_whose_members_all_serve() {
 #[test]
 fn a_node_with_a_full_disk_is_reported_and_gets_no_jobs_even_as_the_last_one() {
     let world = World::default();
-    let (full, other) = (world.server("full"), world.server("other"));
+    let (full, other) = (world.node("full"), world.node("other"));
     let mut record = world.view().get(&NodeKey::new(&full.me.node)).unwrap().unwrap().value;
     record.set_disk_problem(Some("no space"));
     world.must(|view| nodes::update(view, &full.me, &record));
@@ -260,7 +260,7 @@ fn running_processes_without_any_registration_are_not_healthy() {
     assert_eq!(reasons(&observed), []);
     observed.clocks.members = 1;
     assert_eq!(reasons(&observed), [ReasonKind::NotRegistered]);
-    let node = world.server("a");
+    let node = world.node("a");
     assert_eq!(reasons(&observed), []);
     // Its vote outlasts a clean stop.
     stop_at_ms(&world, &node, 1);

@@ -2,7 +2,7 @@
 
 use records::ownership::Actor;
 use records::packages::{self, cancel_removal, force_remove_as, package_status, refs};
-use records::record::{JobState, Overlap, UnitState};
+use records::record::{JobState, Overlap, PackageState};
 use records::schedules::ScheduleChange;
 use records::{Class, View};
 
@@ -16,17 +16,17 @@ fn only_force_removes_a_package_that_a_schedule_holds() {
     let (running, _) = model.live().remove(0);
     let (view, removal) = (model.world.view(), remove_request("p:1"));
     assert_eq!(
-        refs(&view, &removal.unit).unwrap().holders(),
+        refs(&view, &removal.package).unwrap().holders(),
         ["schedule s".to_owned(), format!("job {running}")]
     );
-    assert_eq!(package_status(&view, &removal.unit).unwrap().jobs, [running.to_string()]);
+    assert_eq!(package_status(&view, &removal.package).unwrap().jobs, [running.to_string()]);
     let rejection = model.world.rejection_of(|view| packages::remove(view, &removal));
     assert!(rejection.text.starts_with("package p:1 is held by schedule s: "), "{rejection}");
     assert!(force_remove_as(&view, &removal, &Actor::ANONYMOUS).is_ok());
 
     // The run that is left only delays the removal.
     model.request(ScheduleChange::Delete).unwrap();
-    assert_eq!(model.world.must(|view| packages::remove(view, &removal)).state, UnitState::Removing);
+    assert_eq!(model.world.must(|view| packages::remove(view, &removal)).state, PackageState::Removing);
 }
 
 #[test]
@@ -41,17 +41,17 @@ fn a_removal_loses_against_a_schedule_that_is_applied_meanwhile() {
 #[test]
 fn a_removal_is_taken_back_only_while_a_schedule_holds_the_package() {
     let mut model = Model::new(Overlap::Skip);
-    let (unit, op) = (&model.program.unit.clone(), &model.program.op.clone());
-    let cancel = |view: &View| cancel_removal(view, unit, op, &Actor::ANONYMOUS);
-    model.world.remove_despite_holders(unit);
-    model.world.rejection_of(|view| cancel_removal(view, unit, op, &Actor::restricted("bob")));
+    let (package, op) = (&model.program.id.clone(), &model.program.op.clone());
+    let cancel = |view: &View| cancel_removal(view, package, op, &Actor::ANONYMOUS);
+    model.world.remove_despite_holders(package);
+    model.world.rejection_of(|view| cancel_removal(view, package, op, &Actor::restricted("bob")));
     model.world.must(cancel);
-    assert_eq!(package_status(&model.world.view(), unit).unwrap().status, "READY");
+    assert_eq!(package_status(&model.world.view(), package).unwrap().status, "READY");
     model.run_at_minute(1);
     model.end(JobState::Finished);
 
     // Once the last pin is gone, a node may be deleting its copy.
-    model.world.remove_despite_holders(unit);
+    model.world.remove_despite_holders(package);
     let planned = cancel(&model.world.view()).unwrap();
     model.request(ScheduleChange::Delete).unwrap();
     assert!(model.world.commit(planned).is_none());
@@ -61,7 +61,7 @@ fn a_removal_is_taken_back_only_while_a_schedule_holds_the_package() {
 #[test]
 fn a_job_with_an_id_like_that_of_a_holder_is_a_job() {
     let world = World::default();
-    let (node, dispatcher) = (world.server("n"), world.dispatcher("d"));
+    let (node, dispatcher) = (world.node("n"), world.dispatcher("d"));
     let package = world.package("p:1", &node, "x");
     for (trigger, id) in [("a", 0), ("b", u128::from(u64::MAX)), ("c", 1 << 64)] {
         world.admit(&admit_request(trigger, job(id), &package, &dispatcher));

@@ -172,12 +172,12 @@ fn a_wait_is_one_event_while_only_its_numbers_change() {
     // The largest node has 4 slots at first, then 5, and finally the 8 that the job needs.
     let cluster = cluster_with_edited_job(|request| request.spec.parallelism = 8);
     drive_at(&cluster, 10);
-    cluster.world.server_with_slots("c", 5);
+    cluster.world.node_with_slots("c", 5);
     assert_eq!(drive_at(&cluster, 20), Driven::Waiting("needs 8 slots, largest node has 5".into()));
     let revision = cluster.world.view().revision();
     drive_at(&cluster, 25);
     assert_eq!(cluster.world.view().revision(), revision);
-    cluster.world.server_with_slots("e", 8);
+    cluster.world.node_with_slots("e", 8);
     drive_at(&cluster, 30);
     assert_eq!(lines(&timeline(&cluster)), ["0 accepted", "10 waiting", "30 placed"]);
 }

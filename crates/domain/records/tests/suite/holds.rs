@@ -17,10 +17,10 @@ const REBUILT_AT_MS: u64 = 5;
 
 /// Completes the run `t`, whose job keeps running, with a retention of 2 s. Returns the job's epoch.
 fn completed(world: &World) -> i64 {
-    let (server, dispatcher) = (world.server("n1"), world.dispatcher("d1"));
-    world.admit(&admit_request("t", job(1), &world.package("p:1", &server, "p"), &dispatcher));
+    let (node, dispatcher) = (world.node("n1"), world.dispatcher("d1"));
+    world.admit(&admit_request("t", job(1), &world.package("p:1", &node, "p"), &dispatcher));
     world.must(|view| jobs::drive(view, &drive_request(&job(1))));
-    let job_epoch = world.launch(&job(1), &server);
+    let job_epoch = world.launch(&job(1), &node);
     world.must(|view| jobs::created(view, &job(1), job_epoch, LATER_MS));
     let epoch = world.view().created_at(&RunOwnerKey::new(&trigger("t"))).unwrap().unwrap();
     let lease = world.kv.grant(Duration::from_secs(2)).id;
@@ -93,7 +93,7 @@ async fn a_token_that_expired_under_an_earlier_release_is_rebuilt() {
 #[tokio::test]
 async fn a_rebuilt_token_has_the_options_of_its_job() {
     let world = World::default();
-    let package = world.package("p:1", &world.server("n"), "x");
+    let package = world.package("p:1", &world.node("n"), "x");
     let mut request = crate::world::admit_request("t", job(1), &package, &world.dispatcher("d"));
     request.options.labels.insert("team".into(), "ads".into());
     world.admit(&request);

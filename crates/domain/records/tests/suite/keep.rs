@@ -38,7 +38,7 @@ fn use_again(cluster: &OneJobCluster, returned: &Proc, epoch: i64) {
     let program = jobs::job(&cluster.world.view(), &job(1)).unwrap().unwrap().job.spec.program.clone();
     cluster
         .world
-        .must(|view| packages::present(view, &report(&program.unit, &program.op, returned), PACKAGE_BYTES));
+        .must(|view| packages::present(view, &report(&program.id, &program.op, returned), PACKAGE_BYTES));
     let request = packages::BeginUse { epoch: Some(epoch), ..begin(&program, &job(1), returned) };
     cluster.world.must(|view| packages::begin_use(view, &request));
 }
@@ -75,13 +75,13 @@ fn a_kept_job_waits_for_its_lost_node_and_resumes_when_it_returns() {
     );
     cluster.world.kill(&Proc { me: other, lease });
     // The node returns. The kept job occupies a slot even before it is resumed.
-    let returned = cluster.world.server(&first.me.node);
+    let returned = cluster.world.node(&first.me.node);
     let free = cluster.world.slots_of(&returned).free;
     assert_eq!(free, 3, "of four slots");
     // The node's use of the package expired with its old lease, and resuming needs a new one.
     assert_eq!(
         cluster.world.rejection_of(|view| jobs::resume(view, &job(1), epoch, &returned.me)).class,
-        Class::UnitNotReady
+        Class::PackageNotReady
     );
     use_again(&cluster, &returned, epoch);
     // Resuming is idempotent.
@@ -128,7 +128,7 @@ fn a_forced_cancel_ends_a_kept_job_at_once_and_fences_its_node() {
     assert_eq!(cluster.world.must(|view| jobs::request_cancel(view, &cancel())), CancelResponse::Asked);
     assert_eq!(cluster.state(), JobState::Cancelling);
     // The returning node's resume races with the operator's forced cancel. Only one of them may commit.
-    let returned = cluster.world.server(&first.me.node);
+    let returned = cluster.world.node(&first.me.node);
     use_again(&cluster, &returned, epoch);
     let resumed = jobs::resume(&cluster.world.view(), &job(1), epoch, &returned.me).unwrap();
     let forced = jobs::cancel_by_force(&cluster.world.view(), &cancel()).unwrap();

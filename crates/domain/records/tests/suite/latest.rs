@@ -7,7 +7,7 @@ use crate::world::{World, reserve};
 #[test]
 fn latest_is_the_newest_release_that_is_ready() {
     let world = World::default();
-    let node = world.server("a");
+    let node = world.node("a");
     // The letter only gives each package its own content.
     for (version, name) in
         [("nightly", "z"), ("1.9.0", "w"), ("1.10.0", "x"), ("1.2.0", "v"), ("2.0.0-rc.1", "y")]
@@ -19,9 +19,9 @@ fn latest_is_the_newest_release_that_is_ready() {
     // A newer version that is not READY yet.
     world.must(|view| packages::reserve_package(view, &reserve("lib:3.0.0", "t", &node)));
     for text in ["lib", "lib:latest"] {
-        assert_eq!(resolve(&world.view(), text).unwrap().unit.to_string(), "lib:1.10.0", "{text}");
+        assert_eq!(resolve(&world.view(), text).unwrap().id.to_string(), "lib:1.10.0", "{text}");
     }
-    assert_eq!(resolve(&world.view(), "lib:2.0.0-rc.1").unwrap().unit.version, "2.0.0-rc.1");
+    assert_eq!(resolve(&world.view(), "lib:2.0.0-rc.1").unwrap().id.version, "2.0.0-rc.1");
     assert!(resolve(&world.view(), "lib:3.0.0").is_err(), "version 3.0.0 is not READY");
     assert!(resolve(&world.view(), "other").is_err());
 }
@@ -42,12 +42,12 @@ fn latest_is_rejected_if_a_version_that_is_not_semver_may_be_newer() {
         (["1.0.0", "1.0"], false),
     ] {
         let world = World::default();
-        let node = world.server("a");
+        let node = world.node("a");
         for (version, content) in versions.into_iter().zip(["x", "y"]) {
             world.package(&format!("lib:{version}"), &node, content);
         }
         match resolve(&world.view(), "lib") {
-            Ok(package) => assert!(!is_ambiguous && package.unit.version == "1.0.0", "{versions:?}"),
+            Ok(package) => assert!(!is_ambiguous && package.id.version == "1.0.0", "{versions:?}"),
             Err(error) => assert!(is_ambiguous && error.text.contains("ambiguous"), "{versions:?}: {error}"),
         }
         assert!(resolve(&world.view(), "lib:1.0.0").is_ok());

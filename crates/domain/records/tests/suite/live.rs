@@ -24,7 +24,7 @@ impl Cluster {
     /// Returns a cluster whose indexes are untrusted, because they have no status.
     fn new() -> Self {
         let world = World::default();
-        let (node, dispatcher) = (world.server("a"), world.dispatcher("d"));
+        let (node, dispatcher) = (world.node("a"), world.dispatcher("d"));
         let package = world.package("p:1", &node, "x");
         Self { world, dispatcher, package }
     }

@@ -1,12 +1,12 @@
 //! Tests the garbage collection of manifests that no package references, and its race with a create of the same
 //! content. Packages with the same files share one manifest, which lists them as its *holders*.
 
-use records::keys::{ManifestKey, UnitKey};
+use records::keys::{ManifestKey, PackageKey};
 use records::packages::{self, collect_manifest, manifest_scope, unreferenced_manifests};
 use records::record::Manifest;
 use records::{Plan, TxnBuilder, invariants};
 
-use crate::world::{Proc, World, content, reserve, unit};
+use crate::world::{Proc, World, content, package_id, reserve};
 
 /// The digest of `content("x")`.
 const DIGEST: &str = "digest-x";
@@ -25,7 +25,7 @@ fn manifest(world: &World) -> Option<Manifest> {
 
 fn world_with_node() -> (World, Proc) {
     let world = World::default();
-    let node = world.server("n1");
+    let node = world.node("n1");
     (world, node)
 }
 
@@ -35,8 +35,8 @@ fn an_unreferenced_manifest_is_found_and_collected_once() {
     put_manifest(&world, &["gone:1", "not a package"]);
     world.kv.apply_txn(plan_create(&world, &node, "other:1", "y").txn()).unwrap();
     let view = world.view();
-    let referenced = view.all::<UnitKey>().unwrap();
-    let referenced = referenced.iter().filter_map(|(_, unit)| unit.manifest.as_deref()).collect();
+    let referenced = view.all::<PackageKey>().unwrap();
+    let referenced = referenced.iter().filter_map(|(_, package)| package.manifest.as_deref()).collect();
     assert_eq!(unreferenced_manifests(&view, &referenced).unwrap(), [DIGEST]);
     // The scope covers every key that the planner reads.
     let scope = manifest_scope(&view, DIGEST).unwrap();
@@ -62,7 +62,7 @@ fn collection_removes_stale_holders_and_keeps_the_existing_one() {
     let package = world.package("lib:1", &node, "x");
     put_manifest(&world, &["lib:1", "gone:1"]);
     world.must(|view| collect_manifest(view, DIGEST));
-    assert_eq!(manifest(&world).unwrap().holders, [package.unit.to_string()]);
+    assert_eq!(manifest(&world).unwrap().holders, [package.id.to_string()]);
     assert_eq!(invariants(&world.view()), []);
 }
 
@@ -93,18 +93,18 @@ fn a_create_of_the_same_content_and_the_collection_exclude_each_other() {
         assert_eq!(world.commit(create), None, "{id} {holders:?}: the create must fail after the collection");
         let again = plan_create(&world, &node, id, "x");
         assert!(world.commit(again).is_some());
-        assert_eq!(manifest(&world).unwrap().holders, [unit(id).to_string()]);
+        assert_eq!(manifest(&world).unwrap().holders, [package_id(id).to_string()]);
     }
 }
 
 #[test]
 fn the_stored_records_of_a_package_with_modes_are_read() {
     use kv_client::record::from_bytes;
-    use records::record::Unit;
+    use records::record::Package;
 
     let manifest: Manifest = from_bytes(include_bytes!("../../testdata/manifest-with-modes.json")).unwrap();
     assert!(manifest.has_modes() && manifest.files[0].executable && !manifest.files[1].executable);
     assert_eq!(manifest.directories(), ["var/log"]);
-    let unit: Unit = from_bytes(include_bytes!("../../testdata/package-with-modes.json")).unwrap();
-    assert!(unit.records_modes());
+    let package: Package = from_bytes(include_bytes!("../../testdata/package-with-modes.json")).unwrap();
+    assert!(package.records_modes());
 }

@@ -17,7 +17,7 @@ const MANY: u32 = 150;
 async fn campaign_a_node_claims_as_many_jobs_as_it_has_slots() {
     let slots = testkit::campaign_size(10, MANY);
     let world = World::default();
-    let node = world.server_with_slots("n1", slots);
+    let node = world.node_with_slots("n1", slots);
     let dispatcher = world.dispatcher("d1");
     let program = world.package("p:1", &node, "x");
     let place = |number| {
@@ -46,7 +46,7 @@ async fn campaign_a_node_claims_as_many_jobs_as_it_has_slots() {
         testing::claim(view, &id, me, lease)
     })
     .await;
-    assert!(matches!(extra_claim, Err(Failure::Refused(rejection)) if rejection.class == Class::NotYet));
+    assert!(matches!(extra_claim, Err(Failure::Rejected(rejection)) if rejection.class == Class::NotYet));
 }
 
 #[tokio::test]

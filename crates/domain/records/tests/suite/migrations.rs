@@ -6,13 +6,13 @@ use std::time::Duration;
 use kv_client::TypedKey;
 use kv_client::record::{from_bytes, to_bytes};
 use kv_types::{Op, Txn};
-use records::keys::{DeploymentKey, JobKey, RunTokenKey, UnitKey};
+use records::keys::{DeploymentKey, JobKey, PackageKey, RunTokenKey};
 use records::migrations::Migrations;
 use records::record::{Deployment, Policy};
 use records::{JobId, commit, history};
 use serde_json::{Value, json};
 
-use crate::world::{NOW_MS, World, trigger, unit};
+use crate::world::{NOW_MS, World, package_id, trigger};
 
 const DEPLOYMENT: &str = include_str!("../../testdata/deployment.json");
 
@@ -54,10 +54,10 @@ fn first_release() -> (JobId, &'static str, &'static str) {
 #[tokio::test]
 async fn a_local_file_on_all_nodes_gets_the_policy_of_a_jar() {
     let stored = include_str!("../../testdata/local-file-on-all-nodes.json");
-    let file = UnitKey::new(&unit("cp-conf:0e07e55ea5b5980e52f1910bfe62d3b5"));
-    let named_by_user = UnitKey::new(&unit("lib:1"));
+    let file = PackageKey::new(&package_id("cp-conf:0e07e55ea5b5980e52f1910bfe62d3b5"));
+    let named_by_user = PackageKey::new(&package_id("lib:1"));
     let world = World::default();
-    let policy = |key: &UnitKey| world.view().get(key).unwrap().unwrap().policy;
+    let policy = |key: &PackageKey| world.view().get(key).unwrap().unwrap().policy;
     store(&world, &named_by_user, stored);
     let on_six_nodes = with(stored, "targets", json!(["a", "b", "c", "d", "e", "f"]));
     for (stored, copies) in [(stored, 1), (on_six_nodes.as_str(), 4)] {

@@ -2,10 +2,10 @@
 
 use kv_client::record::from_bytes;
 use records::jobs::{self, Cancel};
-use records::keys::{JobKey, RunOwnerKey, RunTokenKey, UnitKey};
+use records::keys::{JobKey, PackageKey, RunOwnerKey, RunTokenKey};
 use records::ownership::{Actor, Owned};
 use records::packages::{self, Remove, Reserve, content_version, force_remove_as, reserve_package};
-use records::record::{FlinkJob, PackageRef, Unit};
+use records::record::{FlinkJob, Package, PackageRef};
 use records::runs::{self, Advance, Delete};
 
 use crate::world::{FIRST_EPOCH, PACKAGE_BYTES, Proc, World, admit_request, job, report, reserve, trigger};
@@ -18,9 +18,9 @@ fn users() -> (Actor, Actor) {
 fn package_of(world: &World, actor: &Actor, id: &str, node: &Proc) -> PackageRef {
     let request = reserve(id, "x", node);
     world.must(|view| reserve_package(view, &Reserve { actor: actor.clone(), ..request.clone() }));
-    world.must(|view| packages::present(view, &report(&request.unit, &request.op, node), PACKAGE_BYTES));
-    world.must(|view| packages::ready(view, &request.unit, &request.op, FIRST_EPOCH));
-    PackageRef { unit: request.unit, op: request.op }
+    world.must(|view| packages::present(view, &report(&request.package, &request.op, node), PACKAGE_BYTES));
+    world.must(|view| packages::ready(view, &request.package, &request.op, FIRST_EPOCH));
+    PackageRef { id: request.package, op: request.op }
 }
 
 #[test]
@@ -28,7 +28,7 @@ fn the_creator_of_a_run_survives_its_completion_and_deletion() {
     let world = World::default();
     let (alice, bob) = users();
     let request =
-        admit_request("t", job(1), &world.package("p:1", &world.server("n"), "x"), &world.dispatcher("d"));
+        admit_request("t", job(1), &world.package("p:1", &world.node("n"), "x"), &world.dispatcher("d"));
     let admit_as = |view: &records::View, actor: &Actor| {
         let mut request = request.clone();
         request.actor = actor.clone();
@@ -60,9 +60,9 @@ fn the_creator_of_a_run_survives_its_completion_and_deletion() {
 fn a_record_without_a_creator_needs_an_admin() {
     let world = World::default();
     let (alice, _) = users();
-    let node = world.server("n");
+    let node = world.node("n");
     // `World::package` records no creator. Alice may neither change that package nor add a version to its name.
-    let key = UnitKey::new(&world.package("p:1", &node, "x").unit);
+    let key = PackageKey::new(&world.package("p:1", &node, "x").id);
     assert!(alice.check(&world.view(), &key).unwrap_err().text.contains("no recorded owner"));
     world.rejection_of(|view| {
         reserve_package(view, &Reserve { actor: alice.clone(), ..reserve("p:2", "y", &node) })
@@ -74,7 +74,7 @@ fn a_record_without_a_creator_needs_an_admin() {
 fn two_users_cannot_both_get_a_version_of_a_new_name() {
     let world = World::default();
     let (alice, bob) = users();
-    let node = world.server("n");
+    let node = world.node("n");
     let racing =
         reserve_package(&world.view(), &Reserve { actor: bob.clone(), ..reserve("p:9.0.0", "y", &node) })
             .unwrap();
@@ -90,7 +90,7 @@ fn two_users_cannot_both_get_a_version_of_a_new_name() {
 fn users_share_a_name_whose_versions_hash_their_content() {
     let world = World::default();
     let (alice, bob) = users();
-    let node = world.server("n");
+    let node = world.node("n");
     let id = |content| format!("cp-app.jar:{}", content_version("app.jar", content));
     package_of(&world, &alice, &id("x"), &node);
     // Bob may add a version to the name, but only with the content that the version hashes.
@@ -106,8 +106,8 @@ fn users_share_a_name_whose_versions_hash_their_content() {
 fn an_owners_forced_removal_fails_if_a_run_is_admitted_first() {
     let world = World::default();
     let (alice, _) = users();
-    let package = package_of(&world, &alice, "p:1", &world.server("n"));
-    let remove = Remove { unit: package.unit.clone(), op: None, reason: String::new() };
+    let package = package_of(&world, &alice, "p:1", &world.node("n"));
+    let remove = Remove { package: package.id.clone(), op: None, reason: String::new() };
     // A user who is not an admin may force a removal only while no job has pinned the package.
     let racing = force_remove_as(&world.view(), &remove, &alice).unwrap();
     world.admit(&admit_request("t", job(1), &package, &world.dispatcher("d")));
@@ -117,9 +117,9 @@ fn an_owners_forced_removal_fails_if_a_run_is_admitted_first() {
 
 #[test]
 fn stored_records_with_a_creator_are_parsed() {
-    let unit: Unit = from_bytes(include_bytes!("../../testdata/package-with-creator.json")).unwrap();
+    let package: Package = from_bytes(include_bytes!("../../testdata/package-with-creator.json")).unwrap();
     let job: FlinkJob = from_bytes(include_bytes!("../../testdata/flink-job.json")).unwrap();
-    assert_eq!(unit.created_by(), Some("alice"));
+    assert_eq!(package.created_by(), Some("alice"));
     assert_eq!(job.created_by(), Some("alice"));
     assert_eq!(job.submitted_at_ms, 1000);
 }

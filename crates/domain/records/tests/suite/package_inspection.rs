@@ -2,16 +2,16 @@
 //! disk matches its records (*drift*), and whether a package is available on enough nodes.
 
 use records::Class;
-use records::keys::{CopyKey, UnitKey};
+use records::keys::{CopyKey, PackageKey};
 use records::nodes;
 use records::packages::{
     self, Availability, Found, NodePackage, NodeSelector, Published, node_packages, preview, refs, standing,
     unknown_nodes,
 };
-use records::record::{CopyState, PackageRef, UnitState};
+use records::record::{CopyState, PackageRef, PackageState};
 
 use crate::world::{
-    FIRST_EPOCH, PACKAGE_BYTES, Proc, World, admit_request, job, remove_request, report, reserve, unit,
+    FIRST_EPOCH, PACKAGE_BYTES, Proc, World, admit_request, job, package_id, remove_request, report, reserve,
 };
 
 /// The last argument of `preview`.
@@ -20,9 +20,9 @@ const NOT_FORCED: bool = false;
 
 /// Returns a package directory that the node itself has published.
 fn on_disk(id: &str, op: &str, digest: &str) -> Found {
-    let unit = unit(id);
+    let package = package_id(id);
     let published = Published { op: op.into(), digest: digest.into(), bytes: PACKAGE_BYTES, files: 1 };
-    Found { name: unit.name, version: unit.version, published: Some(published) }
+    Found { name: package.name, version: package.version, published: Some(published) }
 }
 
 /// Returns a package directory that a user has created.
@@ -33,14 +33,14 @@ fn user_directory(name: &str, version: &str) -> Found {
 /// Sets up a READY package that the running job of run `t` uses. Also returns the job's node, and then the other node.
 fn package_in_use() -> (World, PackageRef, Proc, Proc) {
     let world = World::default();
-    let (a, b, d) = (world.server("a"), world.server("b"), world.dispatcher("d"));
+    let (a, b, d) = (world.node("a"), world.node("b"), world.dispatcher("d"));
     let package = world.package("p:1", &a, "x");
     world.admit(&admit_request("t", job(1), &package, &d));
     world.must(|view| records::jobs::drive(view, &crate::world::drive_request(&job(1))));
     let placed = records::jobs::job(&world.view(), &job(1)).unwrap().unwrap().job.placed.clone().unwrap();
     let node = if placed.node == "a" { &a } else { &b };
     if placed.node == "b" {
-        world.must(|view| packages::present(view, &report(&package.unit, &package.op, &b), PACKAGE_BYTES));
+        world.must(|view| packages::present(view, &report(&package.id, &package.op, &b), PACKAGE_BYTES));
     }
     world.launch(&job(1), node);
     let (job_node, other) = if placed.node == "a" { (a, b) } else { (b, a) };
@@ -50,9 +50,9 @@ fn package_in_use() -> (World, PackageRef, Proc, Proc) {
 #[test]
 fn refs_list_the_run_job_attempt_and_nodes_that_hold_a_package() {
     let (world, package, job_node, _) = package_in_use();
-    let held = refs(&world.view(), &package.unit).unwrap();
+    let held = refs(&world.view(), &package.id).unwrap();
     assert_eq!(held.op.as_str(), package.op.as_str());
-    assert_eq!(held.status, UnitState::Ready);
+    assert_eq!(held.status, PackageState::Ready);
     assert_eq!(held.jobs.len(), 1);
     assert_eq!(held.jobs[0].job.clone(), job(1));
     assert_eq!(held.jobs[0].run.as_str(), "t");
@@ -69,11 +69,11 @@ fn refs_list_the_run_job_attempt_and_nodes_that_hold_a_package() {
 
     // The node dies. Its use expires with its lease, but its copy record and the job's pin remain.
     world.kill(&job_node);
-    let held = refs(&world.view(), &package.unit).unwrap();
+    let held = refs(&world.view(), &package.id).unwrap();
     assert_eq!(held.jobs.len(), 1);
     assert_eq!(held.uses.len(), 0);
     assert!(held.nodes.iter().any(|hold| hold.node == job_node.me.node && !hold.alive));
-    assert_eq!(refs(&world.view(), &unit("p:2")).unwrap_err().class, Class::NotFound);
+    assert_eq!(refs(&world.view(), &package_id("p:2")).unwrap_err().class, Class::NotFound);
 }
 
 #[test]
@@ -81,12 +81,12 @@ fn a_preview_describes_the_removal_and_writes_nothing() {
     let (world, package, job_node, _) = package_in_use();
     let revision = world.view().revision();
     let safe = preview(&world.view(), &remove_request("p:1"), NOT_FORCED).unwrap();
-    assert_eq!(safe.from, UnitState::Ready);
-    assert_eq!(safe.to, UnitState::Removing);
-    assert_eq!(safe.waits_for, refs(&world.view(), &package.unit).unwrap().holders());
+    assert_eq!(safe.from, PackageState::Ready);
+    assert_eq!(safe.to, PackageState::Removing);
+    assert_eq!(safe.waits_for, refs(&world.view(), &package.id).unwrap().holders());
     assert!(safe.ends.is_empty() && safe.deletes.contains(&"a".to_owned()));
     let forced = preview(&world.view(), &remove_request("p:1"), FORCED).unwrap();
-    assert_eq!(forced.to, UnitState::Purging);
+    assert_eq!(forced.to, PackageState::Purging);
     assert_eq!(forced.ends, [format!("{} on {}", job(1), job_node.me.node)]);
     assert!(forced.waits_for.is_empty());
     assert_eq!(world.view().revision(), revision);
@@ -117,13 +117,13 @@ fn only_entry(world: &World, node: &str, disk: Option<&[Found]>) -> NodePackage 
 #[test]
 fn a_record_that_matches_the_disk_is_not_drift() {
     let world = World::default();
-    let a = world.server("a");
+    let a = world.node("a");
     let package = world.package("p:1", &a, "x");
     let good = [on_disk("p:1", &package.op, "digest-x")];
     let found = only_entry(&world, "a", Some(&good));
     assert_eq!(found.status, Some("PRESENT"));
     assert_eq!(found.disk.state, "PRESENT");
-    assert_eq!(found.package, Some(UnitState::Ready));
+    assert_eq!(found.package, Some(PackageState::Ready));
     assert!(!found.drift);
     assert_eq!(found.why, None);
     assert_eq!(found.disk.files, 1);
@@ -151,7 +151,7 @@ fn a_record_that_matches_the_disk_is_not_drift() {
 #[test]
 fn each_mismatch_of_record_and_disk_is_reported_as_drift_with_its_reason() {
     let world = World::default();
-    let a = world.server("a");
+    let a = world.node("a");
     let package = world.package("p:1", &a, "x");
     let assert_drift = |disk: &[Found], why: &str| {
         let found = only_entry(&world, "a", Some(disk));
@@ -163,7 +163,7 @@ fn each_mismatch_of_record_and_disk_is_reported_as_drift_with_its_reason() {
     assert_drift(&[on_disk("p:1", &package.op, "digest-y")], "manifest digest-x, but the disk has digest-y");
     assert_drift(&[user_directory("p", "1")], "did not publish");
     // A copy that is recorded as CORRUPT may be on disk. One that is recorded as FAILED may not.
-    let copy = report(&package.unit, &package.op, &a);
+    let copy = report(&package.id, &package.op, &a);
     world.must(|view| packages::corrupt(view, &copy, "app.jar CORRUPT"));
     let damaged = only_entry(&world, "a", Some(&[on_disk("p:1", &package.op, "digest-x")]));
     assert_eq!(damaged.status, Some("CORRUPT"));
@@ -185,7 +185,7 @@ fn each_mismatch_of_record_and_disk_is_reported_as_drift_with_its_reason() {
 #[test]
 fn a_dead_node_is_listed_from_its_records() {
     let world = World::default();
-    let a = world.server("a");
+    let a = world.node("a");
     world.package("p:1", &a, "x");
     world.kill(&a);
     let found = only_entry(&world, "a", None);
@@ -207,8 +207,8 @@ fn a_node_selector_parses_all_majority_and_lists_of_names() {
 #[test]
 fn a_package_is_usable_once_enough_live_nodes_have_a_copy() {
     let world = World::default();
-    let (a, b, c) = (world.server("a"), world.server("b"), world.server("c"));
-    let id = unit("p:1");
+    let (a, b, c) = (world.node("a"), world.node("b"), world.node("c"));
+    let id = package_id("p:1");
     let availability = |wanted: &NodeSelector| standing(&world.view(), &id, wanted).unwrap();
     assert_eq!(availability(&NodeSelector::All), Availability::Absent);
     let mut create = reserve("p:1", "x", &a);
@@ -219,7 +219,7 @@ fn a_package_is_usable_once_enough_live_nodes_have_a_copy() {
     else {
         panic!("no node has a copy yet")
     };
-    assert_eq!(state, UnitState::Creating);
+    assert_eq!(state, PackageState::Creating);
     assert_eq!(present, 0);
     assert_eq!(needed, 3);
     assert_eq!(missing.len(), 3);
@@ -257,9 +257,9 @@ fn a_package_is_usable_once_enough_live_nodes_have_a_copy() {
 #[test]
 fn waiting_ends_when_the_package_is_removed_or_its_create_fails() {
     let world = World::default();
-    let a = world.server("a");
+    let a = world.node("a");
     let package = world.package("p:1", &a, "x");
-    let end_reason = |id: &str| match standing(&world.view(), &unit(id), &NodeSelector::All).unwrap() {
+    let end_reason = |id: &str| match standing(&world.view(), &package_id(id), &NodeSelector::All).unwrap() {
         Availability::Over { why } => why,
         other => panic!("{other:?}"),
     };
@@ -272,16 +272,17 @@ fn waiting_ends_when_the_package_is_removed_or_its_create_fails() {
     let create = reserve("q:1", "q", &a);
     world.must(|view| packages::reserve_package(view, &create));
     world.must(|view| {
-        packages::abort(view, &create.unit, &create.op, FIRST_EPOCH, "node a failed: disk full")
+        packages::abort(view, &create.package, &create.op, FIRST_EPOCH, "node a failed: disk full")
     });
     assert_eq!(end_reason("q:1"), "creating q:1 failed: node a failed: disk full");
     // `unknown_nodes` returns the names in a selector that match no node.
     let view = world.view();
-    let unknown = |id: &str, names: &str| unknown_nodes(&view, &unit(id), &names.parse().unwrap()).unwrap();
+    let unknown =
+        |id: &str, names: &str| unknown_nodes(&view, &package_id(id), &names.parse().unwrap()).unwrap();
     assert_eq!(unknown("q:1", "a,b"), ["b"]);
     assert_eq!(unknown("q:1", "all"), Vec::<String>::new());
     // The records of p:1 still exist, because node a has not yet deleted its copy.
-    assert!(view.get(&CopyKey::new(&package.unit, &"a".into())).unwrap().is_some());
-    assert!(view.get(&UnitKey::new(&package.unit)).unwrap().is_some());
-    assert_eq!(nodes::servers_line(&view).unwrap(), "live nodes: a");
+    assert!(view.get(&CopyKey::new(&package.id, &"a".into())).unwrap().is_some());
+    assert!(view.get(&PackageKey::new(&package.id)).unwrap().is_some());
+    assert_eq!(nodes::nodes_line(&view).unwrap(), "live nodes: a");
 }

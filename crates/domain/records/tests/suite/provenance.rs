@@ -18,7 +18,7 @@ fn stored(world: &World) -> (Run, Job) {
 #[test]
 fn a_run_records_its_jar_and_each_package_once() {
     let world = World::default();
-    let node = world.server("n");
+    let node = world.node("n");
     let (program, lib) = (world.package("p:1", &node, "p"), world.package("lib:2", &node, "lib"));
     let mut request = admit_request("t", job(1), &program, &world.dispatcher("d"));
     request.jar_name = Some("billing.jar".into());
@@ -35,7 +35,7 @@ fn a_run_records_its_jar_and_each_package_once() {
 #[test]
 fn a_long_file_name_is_cut() {
     let world = World::default();
-    let program = world.package("p:1", &world.server("n"), "p");
+    let program = world.package("p:1", &world.node("n"), "p");
     let mut request = admit_request("t", job(1), &program, &world.dispatcher("d"));
     request.jar_name = Some("\u{e9}".repeat(1000));
     assert_eq!(world.admit(&request).code.unwrap().jar.unwrap().name, Some("\u{e9}".repeat(255)));
@@ -54,7 +54,7 @@ fn a_scheduled_run_records_the_jar_of_its_template() {
 #[test]
 fn the_user_who_started_a_run_is_named_and_indexed_but_does_not_own_it() {
     let world = World::default();
-    let program = world.package("p:1", &world.server("n"), "p");
+    let program = world.package("p:1", &world.node("n"), "p");
     let mut request = admit_request("t", job(1), &program, &world.dispatcher("d"));
     request.actor = Actor::restricted("ci");
     request.started_by = Some("bob".into());

@@ -265,7 +265,7 @@ fn an_attempt_that_is_released_unstarted_does_not_count_as_a_start_of_main() {
 #[test]
 fn nodes_that_released_a_job_unstarted_are_tried_last_and_in_rotation() {
     let cluster = with_strategy(RestartStrategy::OnContainerLoss);
-    let c = cluster.world.server("c");
+    let c = cluster.world.node("c");
     let mut tried = Vec::new();
     for _ in 0..5 {
         let Driven::Placed(node) = cluster.drive_after_ms(0) else {

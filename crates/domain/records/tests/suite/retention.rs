@@ -19,9 +19,9 @@ struct AdmittedRun {
 /// Returns a cluster in which dispatcher `d` has admitted a run at 00:00:01.
 fn admitted_run() -> AdmittedRun {
     let world = World::default();
-    let (node, d) = (world.server("a"), world.dispatcher("d"));
+    let (node, d) = (world.node("a"), world.dispatcher("d"));
     let package = world.package("p:1", &node, "x");
-    world.must(|view| packages::present(view, &report(&package.unit, &package.op, &node), PACKAGE_BYTES));
+    world.must(|view| packages::present(view, &report(&package.id, &package.op, &node), PACKAGE_BYTES));
     let mut request = admit_request("t", job(1), &package, &d);
     request.now_ms = 1_000;
     world.admit(&request);

@@ -52,7 +52,7 @@ fn reported(world: &World, observed: &Observed) -> Vec<String> {
 fn the_minority_is_named_even_if_its_value_is_in_effect() {
     let (world, observed) = (World::default(), Observed::default());
     // This node reports no settings.
-    world.server("released");
+    world.node("released");
     start(&world, "a", &[DAY]);
     assert_eq!(reported(&world, &observed), Vec::<String>::new());
     start(&world, "b", &[WEEK]);

@@ -18,14 +18,14 @@ use std::time::Duration;
 use kv_client::Stored;
 use kv_types::Txn;
 use records::nodes::{Register, register};
-use records::record::{JobState, NodeRef, OnLostStore, PackageRef, Policy, Role, Unit, UnitState};
-use records::{JobId, Plan, Rejection, TriggerId, UnitId, View, keys, nodes};
+use records::record::{JobState, NodeRef, OnLostStore, Package, PackageRef, PackageState, Policy, Role};
+use records::{JobId, PackageId, Plan, Rejection, TriggerId, View, keys, nodes};
 
 use crate::sim_disk::PackageDir;
 use crate::sim_literal::NaiveSteps;
 use crate::world::{Proc, World, node};
 
-pub(crate) const SERVERS: [&str; 3] = ["n1", "n2", "n3"];
+pub(crate) const NODES: [&str; 3] = ["n1", "n2", "n3"];
 pub(crate) const DISPATCHERS: [&str; 2] = ["d1", "d2"];
 const TTL: Duration = Duration::from_secs(15);
 
@@ -64,7 +64,7 @@ pub(crate) struct Main {
 }
 
 /// The package ids of the full simulation. There are few, so that operations conflict. Two names differ only in case.
-const UNITS: [&str; 4] = ["a:1", "a:2", "A:3", "b:1"];
+const PACKAGES: [&str; 4] = ["a:1", "a:2", "A:3", "b:1"];
 /// The only planners that may take a package out of READY.
 const REMOVALS: [&str; 3] = ["remove", "force_remove", "sweep_private"];
 
@@ -73,7 +73,7 @@ pub(crate) struct Sim {
     /// Each process by name, or `None` while it is down.
     pub procs: BTreeMap<&'static str, Option<Proc>>,
     /// The content of each package directory, by node and package.
-    pub disk: BTreeMap<(String, UnitId), PackageDir>,
+    pub disk: BTreeMap<(String, PackageId), PackageDir>,
     /// The coordinator and the content of each create that a live process is running, by operation id.
     pub creates: BTreeMap<String, (NodeRef, String)>,
     /// Operations that were READY at some time.
@@ -81,12 +81,12 @@ pub(crate) struct Sim {
     /// Operations that were being purged at some time.
     pub purged: BTreeSet<String>,
     /// The operation id and digest of each package that became READY and has not been removed.
-    ready_packages: BTreeMap<UnitId, (String, Option<String>)>,
+    ready_packages: BTreeMap<PackageId, (String, Option<String>)>,
     /// The revision and the disk contents at the last call of `check_copies`.
     pub checked_revision: i64,
-    pub checked_disk: BTreeMap<(String, UnitId), PackageDir>,
+    pub checked_disk: BTreeMap<(String, PackageId), PackageDir>,
     /// The package ids that the actions choose from.
-    pub units: &'static [&'static str],
+    pub packages: &'static [&'static str],
     pub naive: NaiveSteps,
     pub mains: BTreeMap<JobId, Main>,
     /// The epochs whose owner has decided to end or release the job. The owner starts nothing more in them.
@@ -109,7 +109,7 @@ pub(crate) struct Sim {
 impl Sim {
     /// Returns the full simulation, which starts with two READY packages.
     pub(crate) fn new(seed: u64) -> Self {
-        let mut sim = Self { units: &UNITS, ..Self::empty(seed) };
+        let mut sim = Self { packages: &PACKAGES, ..Self::empty(seed) };
         sim.add_ready_package("base:1", "base");
         sim.add_ready_package("b:1", "first");
         sim
@@ -119,7 +119,7 @@ impl Sim {
     pub(crate) fn add_ready_package(&mut self, id: &str, files: &str) {
         let node = self.procs["n1"].clone().expect("n1 has just started");
         let package = self.world.package(id, &node, files);
-        self.publish("n1", &package.unit, &package.op, files);
+        self.publish("n1", &package.id, &package.op, files);
         // Start to track the package. "begin" stands in for the name of a planner.
         self.check_ready_packages("begin");
     }
@@ -128,7 +128,7 @@ impl Sim {
     pub(crate) fn empty(seed: u64) -> Self {
         let mut sim = Self {
             world: World::default(),
-            procs: SERVERS.iter().chain(&DISPATCHERS).map(|name| (*name, None)).collect(),
+            procs: NODES.iter().chain(&DISPATCHERS).map(|name| (*name, None)).collect(),
             disk: BTreeMap::new(),
             creates: BTreeMap::new(),
             was_ready: BTreeSet::new(),
@@ -136,7 +136,7 @@ impl Sim {
             ready_packages: BTreeMap::new(),
             checked_revision: 0,
             checked_disk: BTreeMap::new(),
-            units: &["a:1", "b:1"],
+            packages: &["a:1", "b:1"],
             naive: NaiveSteps::default(),
             mains: BTreeMap::new(),
             given_up: BTreeSet::new(),
@@ -149,7 +149,7 @@ impl Sim {
             log: vec![],
             commits: BTreeMap::new(),
         };
-        for name in SERVERS.iter().chain(&DISPATCHERS) {
+        for name in NODES.iter().chain(&DISPATCHERS) {
             sim.boot(name);
         }
         // Mark the indexes as trusted, so that the invariants also compare their entries with the records.
@@ -197,7 +197,7 @@ impl Sim {
     /// Starts and registers a process, unless its previous registration still exists.
     pub(crate) fn boot(&mut self, name: &'static str) {
         let lease = self.world.kv.grant(TTL).id;
-        let roles: &[Role] = if SERVERS.contains(&name) { &[Role::Jobmaster] } else { &[Role::Dispatcher] };
+        let roles: &[Role] = if NODES.contains(&name) { &[Role::Jobmaster] } else { &[Role::Dispatcher] };
         let slots = 3;
         let node = node(roles, slots, &format!("{name}-{lease}"));
         let request = Register { name: name.into(), node, lease };
@@ -296,7 +296,7 @@ impl Sim {
 
     /// Applies a transaction. Its effect happens only if the sender gets the response.
     fn apply(&mut self, flight: InFlight, response: Response) {
-        let is_node = SERVERS.contains(&flight.from.me.node.as_str());
+        let is_node = NODES.contains(&flight.from.me.node.as_str());
         let world = if is_node { self.world.on(&flight.from) } else { self.world.clone() };
         let revision = match world.try_apply(&flight.txn) {
             Ok(revision) => revision,
@@ -330,36 +330,37 @@ impl Sim {
     /// Checks that a package becomes READY only with as many intact copies as its policy requires. It then stays READY,
     /// with the same content, until it is removed.
     fn check_ready_packages(&mut self, planner: &str) {
-        let units = self.world.view().all::<keys::UnitKey>().unwrap();
-        let purging = units.iter().filter(|(_, found)| found.state == UnitState::Purging);
+        let packages = self.world.view().all::<keys::PackageKey>().unwrap();
+        let purging = packages.iter().filter(|(_, found)| found.state == PackageState::Purging);
         self.purged.extend(purging.map(|(_, found)| found.op.clone()));
-        let is_ready = |unit: &UnitId, op: &str| {
-            units
-                .iter()
-                .any(|(key, found)| key.unit == *unit && found.op == op && found.state == UnitState::Ready)
+        let is_ready = |package: &PackageId, op: &str| {
+            packages.iter().any(|(key, found)| {
+                key.package == *package && found.op == op && found.state == PackageState::Ready
+            })
         };
-        let gone = self.ready_packages.iter().find(|(unit, (op, _))| !is_ready(unit, op));
+        let gone = self.ready_packages.iter().find(|(package, (op, _))| !is_ready(package, op));
         assert!(gone.is_none() || REMOVALS.contains(&planner), "{planner} ended {gone:?} {:#?}", self.log);
-        self.ready_packages.retain(|unit, (op, _)| is_ready(unit, op));
-        for (keys::UnitKey { unit }, found) in
-            units.iter().filter(|(_, found)| found.state == UnitState::Ready)
+        self.ready_packages.retain(|package, (op, _)| is_ready(package, op));
+        for (keys::PackageKey { package }, found) in
+            packages.iter().filter(|(_, found)| found.state == PackageState::Ready)
         {
-            let Some((_, digest)) = self.ready_packages.get(unit) else {
+            let Some((_, digest)) = self.ready_packages.get(package) else {
                 // The package has just become READY.
-                let (on_disk, needed_copies) = (self.intact_copies(unit, found), self.needed_copies(found));
+                let (on_disk, needed_copies) =
+                    (self.intact_copies(package, found), self.needed_copies(found));
                 let log = &self.log;
                 assert!(
                     on_disk >= needed_copies,
-                    "{unit} is READY on {on_disk} of {needed_copies} by {planner} {:#?} {log:#?}",
+                    "{package} is READY on {on_disk} of {needed_copies} by {planner} {:#?} {log:#?}",
                     self.disk
                 );
-                self.ready_packages.insert(unit.clone(), (found.op.clone(), found.manifest.clone()));
+                self.ready_packages.insert(package.clone(), (found.op.clone(), found.manifest.clone()));
                 self.was_ready.insert(found.op.clone());
                 continue;
             };
             assert!(
                 *digest == found.manifest,
-                "{planner}: the content of {unit} has changed {:#?}",
+                "{planner}: the content of {package} has changed {:#?}",
                 self.log
             );
         }
@@ -367,7 +368,7 @@ impl Sim {
 
     /// Returns the number of copies that a package's policy requires. Only targets that have been registered without
     /// interruption since the reservation count.
-    fn needed_copies(&self, found: &Stored<Unit>) -> usize {
+    fn needed_copies(&self, found: &Stored<Package>) -> usize {
         let view = self.world.view();
         // An incarnation is the revision at which the node registered.
         let is_registered_since_reservation = |node: &&String| {
@@ -400,9 +401,9 @@ impl Sim {
         let found = self.world.view().get(&keys::JobKey::new(&job)).unwrap().unwrap();
         assert!(!self.mains.contains_key(&job), "{job} runs twice {:#?}", self.log);
         let packages: Vec<PackageRef> = found.packages().cloned().collect();
-        for PackageRef { unit, op } in &packages {
-            let on_disk = self.dir(&from.me.node, unit).is_some_and(|dir| dir.op.as_ref() == Some(op));
-            assert!(on_disk || self.is_forced(op), "{unit} {op} is not on {from:?} {:#?}", self.log);
+        for PackageRef { id: package, op } in &packages {
+            let on_disk = self.dir(&from.me.node, package).is_some_and(|dir| dir.op.as_ref() == Some(op));
+            assert!(on_disk || self.is_forced(op), "{package} {op} is not on {from:?} {:#?}", self.log);
         }
         self.mains.insert(job, Main { node: from.me.clone(), packages, epoch, exit_state: None });
     }

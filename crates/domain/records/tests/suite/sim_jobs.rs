@@ -1,14 +1,14 @@
 //! The simulation's actions on runs and jobs. Each public method is one step of a client, a dispatcher or a node.
 
 use records::jobs::{self, Cancel, Ending};
-use records::keys::{CopyKey, JobKey, JobOwnerKey, RunKey, UnitKey, UseKey};
+use records::keys::{CopyKey, JobKey, JobOwnerKey, PackageKey, RunKey, UseKey};
 use records::nodes;
 use records::packages::{self, BeginUse, CopyReport};
 use records::record::{Backoff, CopyState, JobState, OnLostStore, PackageRef, RestartStrategy, Usage};
 use records::runs::{self, Advance, Delete};
 use records::{JobId, View, testing};
 
-use crate::sim::{DISPATCHERS, Effect, Main, SERVERS, Sim};
+use crate::sim::{DISPATCHERS, Effect, Main, NODES, Sim};
 use crate::world::{NO_BYTES_YET, NOW_MS, Proc, admit_request, begin, job, spec, stated, trigger};
 
 /// The jobs' restart strategies. They allow few restarts, so that some jobs exhaust them.
@@ -33,7 +33,7 @@ impl Sim {
     /// An operator drains a random node, or cancels its drain.
     pub(crate) fn drain_node(&mut self) {
         let dispatcher = self.alive(&DISPATCHERS);
-        let name = SERVERS[self.random_below(SERVERS.len())];
+        let name = NODES[self.random_below(NODES.len())];
         let Some(by) = dispatcher else { return };
         let view = self.view();
         let is_drained = nodes::is_draining(&view, name).unwrap();
@@ -46,7 +46,7 @@ impl Sim {
 
     /// Cancels all drains.
     pub(crate) fn end_drains(&mut self) {
-        for name in SERVERS {
+        for name in NODES {
             let plan = nodes::cancel_drain(&self.world.view(), name).unwrap();
             self.world.commit(plan).expect("there is no concurrent writer");
         }
@@ -55,7 +55,7 @@ impl Sim {
     /// A node begins a graceful shutdown: it reports that it is stopping, and stops its jobs. It stays registered until
     /// it crashes.
     pub(crate) fn stop_node(&mut self) {
-        let Some(node) = self.alive(&SERVERS) else { return };
+        let Some(node) = self.alive(&NODES) else { return };
         let plan = nodes::say_stopping(&self.world.view(), &node.me);
         self.send_now("say_stopping", &node, plan);
         let running =
@@ -71,8 +71,8 @@ impl Sim {
         let ready: Vec<_> = packages::packages(&view)
             .unwrap()
             .into_iter()
-            .filter_map(|status| records::UnitId::new(&status.name, &status.version).ok())
-            .filter_map(|unit| packages::ready_package(&view, &unit).ok())
+            .filter_map(|status| records::PackageId::new(&status.name, &status.version).ok())
+            .filter_map(|package| packages::ready_package(&view, &package).ok())
             .collect();
         let Some(program) = self.pick(&ready) else { return };
         let id = format!("t{}", self.random_below(40));
@@ -198,10 +198,10 @@ impl Sim {
     /// Records the package uses of a kept attempt again, and resumes the attempt under the node's new incarnation.
     fn resume_attempt(&mut self, view: &View, node: &Proc, job: &JobId, main: &Main) {
         for package in &main.packages {
-            self.ensure_copy(node, &package.unit, &package.op, Some(job.clone()));
+            self.ensure_copy(node, &package.id, &package.op, Some(job.clone()));
             let request = BeginUse { epoch: Some(main.epoch), ..begin(package, job, node) };
             let begun = packages::begin_use(&self.world.view(), &request);
-            if begun.as_ref().is_err_and(|rejection| rejection.class == records::Class::UnitNotReady) {
+            if begun.as_ref().is_err_and(|rejection| rejection.class == records::Class::PackageNotReady) {
                 self.end_main(job, JobState::Failed);
                 return;
             }
@@ -249,7 +249,7 @@ impl Sim {
     }
 
     pub(crate) fn claim(&mut self) {
-        let Some(node) = self.alive(&SERVERS) else { return };
+        let Some(node) = self.alive(&NODES) else { return };
         // A node claims one job at a time, on the newest view, and knows the outcome before the next.
         let view = self.world.view();
         for (job, _) in testing::claimable(&view, &node.me).unwrap() {
@@ -260,7 +260,7 @@ impl Sim {
 
     /// A random node advances each of its jobs by a step.
     pub(crate) fn work(&mut self) {
-        let Some(node) = self.alive(&SERVERS) else { return };
+        let Some(node) = self.alive(&NODES) else { return };
         self.work_of(&node);
     }
 
@@ -292,15 +292,15 @@ impl Sim {
             return self.send("ended", node, plan, Effect::None);
         }
         let program = found.job.spec.program.clone();
-        let used = view.get(&UseKey::new(&program.unit, &node.me.node, &job.to_string())).unwrap();
+        let used = view.get(&UseKey::new(&program.id, &node.me.node, &job.to_string())).unwrap();
         if used.is_some_and(|used| used.op == program.op && used.incarnation == node.me.incarnation) {
             // Once the use is recorded, the node starts the job without checking its disk again.
             let plan = jobs::start_attempt(view, job, epoch, NOW_MS);
             return self.send("start_attempt", node, plan, Effect::Start(job.clone(), epoch));
         }
-        if !self.holds(&node.me.node, &program.unit, &program.op) {
+        if !self.holds(&node.me.node, &program.id, &program.op) {
             let report = CopyReport {
-                unit: program.unit.clone(),
+                package: program.id.clone(),
                 op: program.op.clone(),
                 me: node.me.clone(),
                 for_job: Some(job.clone()),
@@ -317,7 +317,7 @@ impl Sim {
                 );
                 return self.send("ended", node, plan, Effect::None);
             }
-            let copy = view.get(&CopyKey::new(&program.unit, &node.me.node)).unwrap();
+            let copy = view.get(&CopyKey::new(&program.id, &node.me.node)).unwrap();
             if copy.is_some_and(|copy| copy.state == CopyState::Failed) && self.one_in(2) {
                 self.given_up.insert((job.clone(), epoch));
                 return self.send(
@@ -327,17 +327,17 @@ impl Sim {
                     Effect::None,
                 );
             }
-            return self.ensure_copy(node, &program.unit, &program.op, Some(job.clone()));
+            return self.ensure_copy(node, &program.id, &program.op, Some(job.clone()));
         }
         // As before every start, the node first reports a copy that is on disk but not in its copy record.
-        let copy = self.world.view().get(&CopyKey::new(&program.unit, &node.me.node)).unwrap();
+        let copy = self.world.view().get(&CopyKey::new(&program.id, &node.me.node)).unwrap();
         let is_recorded = copy.is_some_and(|copy| {
             copy.op == program.op
                 && copy.incarnation == node.me.incarnation
                 && matches!(copy.state, CopyState::Present | CopyState::Draining)
         });
         if !is_recorded {
-            return self.ensure_copy(node, &program.unit, &program.op, Some(job.clone()));
+            return self.ensure_copy(node, &program.id, &program.op, Some(job.clone()));
         }
         if self.is_leaving(view, node) {
             self.given_up.insert((job.clone(), epoch));
@@ -380,9 +380,9 @@ impl Sim {
     fn remove_in_between(&mut self, node: &Proc, program: &PackageRef) {
         self.remove_package();
         let now = self.world.view();
-        let found = now.get(&UnitKey::new(&program.unit)).unwrap();
+        let found = now.get(&PackageKey::new(&program.id)).unwrap();
         if let Some(found) = found.filter(|found| found.op == program.op) {
-            self.sync_copy_of(&now, node, &program.unit, &found);
+            self.sync_copy_of(&now, node, &program.id, &found);
         }
     }
 

@@ -2,22 +2,22 @@
 //! nodes.
 
 use kv_client::Stored;
-use records::keys::{CopyKey, UnitKey};
+use records::keys::{CopyKey, PackageKey};
 use records::packages::{self, CopyReport, Targets};
-use records::record::{CopyState, Policy, Unit, UnitOrigin, UnitState};
-use records::{UnitId, View};
+use records::record::{CopyState, Package, PackageOrigin, PackageState, Policy};
+use records::{PackageId, View};
 
-use crate::sim::{Effect, SERVERS, Sim};
+use crate::sim::{Effect, NODES, Sim};
 use crate::sim_disk::PackageDir;
-use crate::world::{PACKAGE_BYTES, Proc, content, reserve, unit};
+use crate::world::{PACKAGE_BYTES, Proc, content, package_id, reserve};
 
 impl Sim {
     /// A user puts files into the package's directory on each node, or removes them. The nodes sometimes get different
     /// content.
     pub(crate) fn put_user_files(&mut self, id: &str) {
-        let id = unit(id);
+        let id = package_id(id);
         let equal = !self.one_in(5);
-        for node in SERVERS {
+        for node in NODES {
             let at = (node.to_owned(), id.clone());
             let content = if equal || self.one_in(2) { "c0" } else { "c1" };
             let has_user_files = match self.disk.get(&at) {
@@ -34,15 +34,15 @@ impl Sim {
     }
 
     pub(crate) fn register(&mut self) {
-        let Some(node) = self.alive(&SERVERS) else { return };
+        let Some(node) = self.alive(&NODES) else { return };
         let view = self.view();
         self.next += 1;
-        let id = self.units[self.random_below(self.units.len())];
-        if view.get(&UnitKey::new(&unit(id))).unwrap().is_none() && !self.one_in(4) {
+        let id = self.packages[self.random_below(self.packages.len())];
+        if view.get(&PackageKey::new(&package_id(id))).unwrap().is_none() && !self.one_in(4) {
             self.put_user_files(id);
         }
         let mut intent = reserve(id, &format!("r{}", self.next), &node);
-        intent.origin = UnitOrigin::Register;
+        intent.origin = PackageOrigin::Register;
         intent.manifest = None;
         intent.policy = Policy::All;
         intent.targets =
@@ -58,11 +58,11 @@ impl Sim {
         &mut self,
         view: &View,
         node: &Proc,
-        unit: &UnitId,
-        found: &Stored<Unit>,
+        package: &PackageId,
+        found: &Stored<Package>,
     ) {
         let (op, epoch) = (&found.op, found.epoch);
-        let Ok(inspections) = packages::inspections(view, unit, op) else { return };
+        let Ok(inspections) = packages::inspections(view, package, op) else { return };
         let timed_out = !self.faults_disabled && self.one_in(20);
         if !inspections.waiting.is_empty() && !timed_out {
             return;
@@ -74,32 +74,34 @@ impl Sim {
         match first {
             Some(digest) if all_agree => {
                 let (_, manifest) = content(digest.trim_start_matches("digest-"));
-                let plan = packages::announce(view, unit, op, epoch, &digest, &manifest);
+                let plan = packages::announce(view, package, op, epoch, &digest, &manifest);
                 self.send("announce_found", node, plan, Effect::None);
             }
             _ => {
-                let plan = packages::abort(view, unit, op, epoch, "not equal");
+                let plan = packages::abort(view, package, op, epoch, "not equal");
                 self.send("abort_register", node, plan, Effect::None);
             }
         }
     }
 
     /// Takes a target node's next step in a register. The node reads the current records before it touches a file.
-    pub(crate) fn register_on_target(&mut self, node: &Proc, unit: &UnitId, op: &str) {
+    pub(crate) fn register_on_target(&mut self, node: &Proc, package: &PackageId, op: &str) {
         let now = self.world.view();
-        let found = now.get(&UnitKey::new(unit)).unwrap();
-        let Some(found) = found.filter(|found| found.op == op && found.state == UnitState::Creating) else {
+        let found = now.get(&PackageKey::new(package)).unwrap();
+        let Some(found) = found.filter(|found| found.op == op && found.state == PackageState::Creating)
+        else {
             return;
         };
-        let copy = now.get(&CopyKey::new(unit, &node.me.node)).unwrap();
+        let copy = now.get(&CopyKey::new(package, &node.me.node)).unwrap();
         let copy = copy.filter(|copy| copy.op == op && copy.incarnation == node.me.incarnation);
-        let report = CopyReport { unit: unit.clone(), op: op.into(), me: node.me.clone(), for_job: None };
-        if let Some(PackageDir { op: Some(other), .. }) = self.dir(&node.me.node, unit).cloned()
+        let report =
+            CopyReport { package: package.clone(), op: op.into(), me: node.me.clone(), for_job: None };
+        if let Some(PackageDir { op: Some(other), .. }) = self.dir(&node.me.node, package).cloned()
             && other != op
         {
-            self.discard_copy(node, unit, &other);
+            self.discard_copy(node, package, &other);
         }
-        let Some(dir) = self.dir(&node.me.node, unit).cloned() else {
+        let Some(dir) = self.dir(&node.me.node, package).cloned() else {
             let must_report = copy.is_none_or(|copy| copy.state == CopyState::Fetching);
             let plan = packages::failed(&now, &report, "MISSING");
             if must_report {
@@ -122,7 +124,7 @@ impl Sim {
             Some((CopyState::Fetching, Some(_))) if found.manifest.is_none() => {}
             // The files match the manifest. The report is sometimes skipped, as after a crash.
             Some((CopyState::Fetching, Some(_))) if found.manifest.as_ref() == Some(&digest) => {
-                self.adopt(&node.me.node, unit, op);
+                self.adopt(&node.me.node, package, op);
                 if self.faults_disabled || !self.one_in(3) {
                     self.send(
                         "adopted",

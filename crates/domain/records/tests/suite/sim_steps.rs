@@ -2,12 +2,12 @@
 //! completes.
 
 use records::keys::{
-    CopyKey, JobCancelKey, JobKey, JobOwnerKey, PinKey, RunKey, RunOwnerKey, UnitKey, UseKey,
+    CopyKey, JobCancelKey, JobKey, JobOwnerKey, PackageKey, PinKey, RunKey, RunOwnerKey, UseKey,
 };
-use records::record::{CopyState, OnLostStore, Phase, UnitState};
+use records::record::{CopyState, OnLostStore, PackageState, Phase};
 use records::{Plan, Rejection, View};
 
-use crate::sim::{DISPATCHERS, Effect, SERVERS, Sim};
+use crate::sim::{DISPATCHERS, Effect, NODES, Sim};
 use crate::world::{FullChecks, Proc};
 
 /// The usual number of rounds in which all work completes after the faults stop. `settle` fails after four times as
@@ -27,8 +27,8 @@ impl Sim {
                 _ => self.stop_node(),
             },
             8 | 14 => {
-                let name = self.server_with_kept_job_or_any();
-                self.disrupt_or_boot_server(name);
+                let name = self.node_with_kept_job_or_any();
+                self.disrupt_or_boot_node(name);
             }
             9 => {
                 let name = DISPATCHERS[self.random_below(2)];
@@ -38,7 +38,7 @@ impl Sim {
             11 | 13 => self.deliver_delayed(),
             15 => match self.random_below(4) {
                 0 => self.abort_create(),
-                1 => self.lose_server(),
+                1 => self.lose_node(),
                 2 => self.drain_running(),
                 _ => self.sweep(),
             },
@@ -59,7 +59,7 @@ impl Sim {
     /// Partitions or crashes a node, preferably one with a kept job, and restarts it after its lease expires. A job
     /// that waits for it is sometimes force-cancelled.
     fn partition_node_with_kept_job(&mut self) {
-        let name = self.server_with_kept_job_or_any();
+        let name = self.node_with_kept_job_or_any();
         if self.one_in(4) {
             self.crash(name)
         } else {
@@ -73,8 +73,8 @@ impl Sim {
     }
 
     /// Crashes a node, expires its lease, and reconciles its packages before it returns.
-    fn lose_server(&mut self) {
-        let name = self.server_with_kept_job_or_any();
+    fn lose_node(&mut self) {
+        let name = self.node_with_kept_job_or_any();
         self.crash(name);
         self.expire_dead_leases();
         for _ in 0..3 {
@@ -83,17 +83,17 @@ impl Sim {
     }
 
     /// Returns a node that runs a job with `OnLostStore::Keep`, or a random node if there is none.
-    fn server_with_kept_job_or_any(&mut self) -> &'static str {
-        let any = SERVERS[self.random_below(3)];
+    fn node_with_kept_job_or_any(&mut self) -> &'static str {
+        let any = NODES[self.random_below(3)];
         let view = self.world.view();
         let job = |job| view.get(&JobKey::new(job)).unwrap();
         let is_kept = |id| job(id).is_some_and(|job| job.spec.on_lost_store == OnLostStore::Keep);
         let kept = self.mains.iter().find(|(id, main)| main.exit_state.is_none() && is_kept(id));
-        let keeper = kept.and_then(|(_, main)| SERVERS.into_iter().find(|name| *name == main.node.node));
+        let keeper = kept.and_then(|(_, main)| NODES.into_iter().find(|name| *name == main.node.node));
         keeper.unwrap_or(any)
     }
 
-    fn disrupt_or_boot_server(&mut self, name: &'static str) {
+    fn disrupt_or_boot_node(&mut self, name: &'static str) {
         match self.random_below(6) {
             0 => self.crash(name),
             1 => self.partition(name),
@@ -158,8 +158,8 @@ impl Sim {
             6..=8 => self.submit(),
             9 => self.delete_or_cancel(),
             10..=12 => {
-                let name = self.server_with_kept_job_or_any();
-                self.disrupt_or_boot_server(name);
+                let name = self.node_with_kept_job_or_any();
+                self.disrupt_or_boot_node(name);
             }
             13 if self.one_in(2) => {
                 let name = DISPATCHERS[self.random_below(2)];
@@ -190,13 +190,13 @@ impl Sim {
         self.faults_disabled = true;
         self.end_drains();
         // A node that has begun a graceful shutdown stays registered until it crashes.
-        for name in SERVERS {
+        for name in NODES {
             let me = self.procs[name].clone().map(|proc| proc.me);
             if me.is_some_and(|me| records::nodes::is_leaving(&self.world.view(), &me).unwrap()) {
                 self.crash(name);
             }
         }
-        for name in SERVERS.iter().chain(&DISPATCHERS) {
+        for name in NODES.iter().chain(&DISPATCHERS) {
             self.expire_dead_leases();
             self.boot_if_down(name);
         }
@@ -234,14 +234,14 @@ impl Sim {
 
     /// Lets every process do its pending work once.
     fn round(&mut self) {
-        for name in SERVERS {
+        for name in NODES {
             let node = self.procs[name].clone().expect("all nodes are running");
             self.discard_orphans(&node);
-            for (key, _) in self.world.view().all::<UnitKey>().unwrap() {
+            for (key, _) in self.world.view().all::<PackageKey>().unwrap() {
                 for step in [Self::sync_copy_of, Self::coordinate_one, Self::reconcile_one] {
                     let view = self.world.view();
                     if let Some(found) = view.get(&key).unwrap() {
-                        step(self, &view, &node, &key.unit, &found);
+                        step(self, &view, &node, &key.package, &found);
                     }
                 }
             }
@@ -261,26 +261,31 @@ impl Sim {
     /// Lists the files on disk that are orphaned, damaged or unconfirmed, and the copies that are missing.
     fn disk_problems(&self) -> Vec<String> {
         let view = self.world.view();
-        let units = view.all::<UnitKey>().unwrap();
-        let known =
-            |at: &records::UnitId, op| units.iter().find(|(key, unit)| key.unit == *at && unit.op == op);
+        let packages = view.all::<PackageKey>().unwrap();
+        let known = |at: &records::PackageId, op| {
+            packages.iter().find(|(key, package)| key.package == *at && package.op == op)
+        };
         let mut left = Vec::new();
-        for ((node, unit), dir) in &self.disk {
+        for ((node, package), dir) in &self.disk {
             let Some(op) = &dir.op else { continue };
-            if known(unit, op.as_str()).is_none() || dir.damaged || (dir.adopted && !dir.confirmed) {
-                left.push(format!("{unit} on {node}: {dir:?}"));
+            if known(package, op.as_str()).is_none() || dir.damaged || (dir.adopted && !dir.confirmed) {
+                left.push(format!("{package} on {node}: {dir:?}"));
             }
         }
-        for (key, found) in &units {
+        for (key, found) in &packages {
             for node in &found.targets {
-                let copy = view.get(&CopyKey::new(&key.unit, node)).unwrap();
-                let in_the_way = self.dir(node, &key.unit).is_some_and(|dir| dir.op.is_none());
+                let copy = view.get(&CopyKey::new(&key.package, node)).unwrap();
+                let in_the_way = self.dir(node, &key.package).is_some_and(|dir| dir.op.is_none());
                 if copy.is_none_or(|copy| copy.state != CopyState::Present) && !in_the_way {
-                    left.push(format!("{} is not on {node}: {:?}", key.unit, self.dir(node, &key.unit)));
+                    left.push(format!(
+                        "{} is not on {node}: {:?}",
+                        key.package,
+                        self.dir(node, &key.package)
+                    ));
                 }
             }
-            if self.intact_copies(&key.unit, found) == 0 {
-                left.push(format!("{} has no intact copy", key.unit));
+            if self.intact_copies(&key.package, found) == 0 {
+                left.push(format!("{} has no intact copy", key.package));
             }
         }
         left
@@ -300,9 +305,9 @@ fn unsettled(view: &View) -> Vec<String> {
             left.push(format!("{key:?} {job:?}"));
         }
     }
-    for (key, unit) in view.all::<UnitKey>().unwrap() {
-        if unit.state != UnitState::Ready {
-            left.push(format!("{key:?} {unit:?}"));
+    for (key, package) in view.all::<PackageKey>().unwrap() {
+        if package.state != PackageState::Ready {
+            left.push(format!("{key:?} {package:?}"));
         }
     }
     fn keys<K: kv_client::TypedKey>(view: &View, left: &mut Vec<String>) {
@@ -317,7 +322,7 @@ fn unsettled(view: &View) -> Vec<String> {
     left.extend(
         copies
             .iter()
-            .filter(|(key, _)| view.get(&UnitKey::new(&key.unit)).unwrap().is_none())
+            .filter(|(key, _)| view.get(&PackageKey::new(&key.package)).unwrap().is_none())
             .map(|(key, _)| format!("{key:?}")),
     );
     left

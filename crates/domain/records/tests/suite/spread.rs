@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use records::keys::UnitKey;
+use records::keys::PackageKey;
 use records::nodes;
 use records::packages::{self, Progress, Reserve, Targets, needed_copies};
-use records::record::{Policy, Role, Unit, UnitOrigin};
+use records::record::{Package, PackageOrigin, Policy, Role};
 
 use crate::world::{
     DEFAULT_SLOTS, FIRST_EPOCH, FullChecks, NO_BYTES_YET, PACKAGE_BYTES, Proc, World, node, report, reserve,
@@ -49,7 +49,7 @@ impl Cluster {
         let world = World { full_checks: FullChecks::EveryNthRevision(64), ..World::default() };
         let start = |(number, &(host, outcome)): (usize, &(usize, Outcome))| {
             let (name, host) = (format!("n{number}"), host % zones.len());
-            let process = world.server(&name);
+            let process = world.node(&name);
             let mut record = node(&[Role::Jobmaster], DEFAULT_SLOTS, &format!("{name}-{}", process.lease));
             // Nodes share a host if their addresses differ only in the port.
             record.node_address = Some(format!("[fd00::{host}]:{}", 8000 + number));
@@ -65,7 +65,7 @@ impl Cluster {
         };
         let members: Vec<Member> = members.iter().enumerate().map(start).collect();
         let request = Reserve {
-            origin: UnitOrigin::Private,
+            origin: PackageOrigin::Private,
             targets: Targets::Some(needed_copies(voters)),
             policy: Policy::Copies(needed_copies(voters)),
             ..reserve("jar-x:1", &seed.to_string(), &members[0].process)
@@ -77,7 +77,7 @@ impl Cluster {
     /// Makes the node `name` fetch the package, with the node's `Outcome`.
     fn fetch(&mut self, name: &str) {
         let member = self.members.iter_mut().find(|member| member.process.me.node == name).unwrap();
-        let report = report(&self.request.unit, &self.request.op, &member.process);
+        let report = report(&self.request.package, &self.request.op, &member.process);
         match member.outcome {
             Outcome::Stores => self.world.must(|view| packages::present(view, &report, PACKAGE_BYTES)),
             Outcome::LacksSpace => {
@@ -93,16 +93,16 @@ impl Cluster {
     /// Acts as the coordinator, which marks the package READY as early as it may. The targets report one at a time, in
     /// an order that `order` determines.
     fn create(&mut self, mut order: usize) {
-        let (unit, op) = (self.request.unit.clone(), self.request.op.clone());
+        let (package, op) = (self.request.package.clone(), self.request.op.clone());
         self.fetch("n0");
         for _ in 0..100 {
-            let progress = packages::progress(&self.world.view(), &unit, &op).unwrap();
+            let progress = packages::progress(&self.world.view(), &package, &op).unwrap();
             if progress != Progress::Enough {
-                self.world.rejection_of(|view| packages::ready(view, &unit, &op, FIRST_EPOCH));
+                self.world.rejection_of(|view| packages::ready(view, &package, &op, FIRST_EPOCH));
             }
             match progress {
                 Progress::Enough => {
-                    return self.world.must(|view| packages::ready(view, &unit, &op, FIRST_EPOCH));
+                    return self.world.must(|view| packages::ready(view, &package, &op, FIRST_EPOCH));
                 }
                 Progress::Waiting { on } => {
                     self.fetch(&on[order % on.len()]);
@@ -110,7 +110,7 @@ impl Cluster {
                 }
                 // A target has failed or died. `stand_in` adds another node as a target.
                 _ => assert!(
-                    self.world.must(|view| packages::stand_in(view, &unit, &op, FIRST_EPOCH)),
+                    self.world.must(|view| packages::stand_in(view, &package, &op, FIRST_EPOCH)),
                     "{progress:?}"
                 ),
             }
@@ -120,14 +120,15 @@ impl Cluster {
 
     /// Acts as the nodes' agents, until none has anything to fetch.
     fn settle(&mut self) {
-        let unit = self.request.unit.clone();
+        let package = self.request.package.clone();
         for _ in 0..100 {
             let view = self.world.view();
-            let (found, status) = (view.get(&UnitKey::new(&unit)).unwrap().unwrap(), self.status());
+            let (found, status) = (view.get(&PackageKey::new(&package)).unwrap().unwrap(), self.status());
             let is_due = |name: &&String| {
-                nodes::is_server(&view, name).unwrap() && status.nodes.iter().all(|copy| copy.node != **name)
+                nodes::runs_jobs(&view, name).unwrap() && status.nodes.iter().all(|copy| copy.node != **name)
             };
-            let substitutes = packages::Sites::of(&view).unwrap().substitutes(&view, &unit, &found).unwrap();
+            let substitutes =
+                packages::Sites::of(&view).unwrap().substitutes(&view, &package, &found).unwrap();
             let Some(next) = found.targets.iter().chain(&substitutes).find(is_due) else { return };
             self.fetch(next);
         }
@@ -145,12 +146,12 @@ impl Cluster {
     /// Deletes the copy records of the dead nodes, as the cluster does after their grace period.
     fn forget_lost_copies(&self) {
         for member in self.members.iter().filter(|member| !member.is_alive) {
-            self.world.must(|view| packages::dead_copy(view, &self.request.unit, &member.process.me.node));
+            self.world.must(|view| packages::dead_copy(view, &self.request.package, &member.process.me.node));
         }
     }
 
     fn status(&self) -> packages::PackageStatus {
-        packages::package_status(&self.world.view(), &self.request.unit).unwrap()
+        packages::package_status(&self.world.view(), &self.request.package).unwrap()
     }
 
     /// Returns the numbers of nodes, hosts and zones among the selected members.
@@ -248,13 +249,13 @@ fn a_large_cluster_gets_four_copies_but_the_create_waits_only_for_the_required_o
 fn a_single_copy_is_not_acknowledged_after_an_error_other_than_a_full_disk() {
     let mut cluster = plain_cluster(Size { nodes: 2, store_voters: 3 });
     cluster.fetch("n0");
-    let (world, Reserve { unit, op, .. }) = (&cluster.world, &cluster.request);
-    world.must(|view| packages::failed(view, &report(unit, op, &cluster.members[1].process), "no source"));
+    let (world, Reserve { package, op, .. }) = (&cluster.world, &cluster.request);
+    world.must(|view| packages::failed(view, &report(package, op, &cluster.members[1].process), "no source"));
     assert!(matches!(
-        packages::progress(&world.view(), unit, op),
+        packages::progress(&world.view(), package, op),
         Ok(Progress::Failed { disk_full: false, .. })
     ));
-    assert!(!world.must(|view| packages::stand_in(view, unit, op, FIRST_EPOCH)));
+    assert!(!world.must(|view| packages::stand_in(view, package, op, FIRST_EPOCH)));
 }
 
 /// The package was created with a goal of two copies. A later submission of the same file needs three.
@@ -269,7 +270,7 @@ fn reusing_a_package_requires_enough_live_holders_for_the_new_submission() {
         let (needed_copies, failed_nodes) = (3, []);
         packages::lacking_holders(
             &cluster.world.view(),
-            &cluster.request.unit,
+            &cluster.request.package,
             needed_copies,
             &holders,
             &failed_nodes,
@@ -286,10 +287,10 @@ fn reusing_a_package_requires_enough_live_holders_for_the_new_submission() {
 /// A package is *reused* if it is a job's local file that more than one submission has sent.
 #[test]
 fn the_stored_form_of_a_reused_file_is_read() {
-    let unit: Unit =
+    let package: Package =
         kv_client::record::from_bytes(include_bytes!("../../testdata/package-reused.json")).unwrap();
-    assert!(unit.is_reused());
-    assert_eq!(unit.policy, Policy::Copies(3));
+    assert!(package.is_reused());
+    assert_eq!(package.policy, Policy::Copies(3));
 }
 
 #[test]
@@ -300,15 +301,15 @@ fn a_lost_package_gets_no_further_substitutes() {
     let holders = cluster.status().holders();
     cluster.lose(|host| holders.contains(&format!("n{host}")));
     cluster.forget_lost_copies();
-    let (world, Reserve { unit, op, .. }) = (&cluster.world, &cluster.request);
+    let (world, Reserve { package, op, .. }) = (&cluster.world, &cluster.request);
     // Another node begins a fetch. Its copy record is no source, so no further node is asked to fetch.
     let fetcher = cluster.members.iter().find(|member| member.is_alive).unwrap();
-    world.must(|view| packages::fetching(view, &report(unit, op, &fetcher.process), NO_BYTES_YET));
-    let found = world.view().get(&UnitKey::new(unit)).unwrap().unwrap();
+    world.must(|view| packages::fetching(view, &report(package, op, &fetcher.process), NO_BYTES_YET));
+    let found = world.view().get(&PackageKey::new(package)).unwrap().unwrap();
     assert!(
         packages::Sites::of(&world.view())
             .unwrap()
-            .substitutes(&world.view(), unit, &found)
+            .substitutes(&world.view(), package, &found)
             .unwrap()
             .is_empty()
     );

@@ -29,7 +29,7 @@ fn listed(differences: &[Difference]) -> Vec<String> {
 
 fn pinned_libs(world: &World) -> Vec<String> {
     let pins = world.view().keys::<PinKey>().unwrap().into_iter();
-    pins.filter(|pin| pin.unit.name == "lib").map(|pin| pin.unit.version).collect()
+    pins.filter(|pin| pin.package.name == "lib").map(|pin| pin.package.version).collect()
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn a_schedule_stores_a_new_template_only_if_apply_reports_a_difference() {
 
     // The other copy does count once the stored JAR's package `p:1` has lost its pin, as after a forced removal.
     let pins = model.world.view().keys::<PinKey>().unwrap();
-    let pin = pins.iter().find(|pin| pin.unit == model.program.unit).unwrap();
+    let pin = pins.iter().find(|pin| pin.package == model.program.id).unwrap();
     model
         .world
         .must(|view| Ok(records::TxnBuilder::new().if_unchanged_since(view, pin).delete(pin).returning(())));
@@ -116,7 +116,7 @@ fn a_schedule_stores_a_new_template_only_if_apply_reports_a_difference() {
 #[test]
 fn a_restart_of_a_run_without_a_jar_keeps_nothing_of_the_earlier_version() {
     let mut model = deployments::model::Model::new();
-    let holder = model.world.server("holder");
+    let holder = model.world.node("holder");
     let first = model.world.package("lib:1.0.0", &holder, "l1");
     let mut run = with_lib(model.template("v1"), "lib", &first);
     run.spec.program = first;
@@ -131,7 +131,7 @@ fn a_restart_of_a_run_without_a_jar_keeps_nothing_of_the_earlier_version() {
 #[test]
 fn a_restart_resolves_packages_again_and_a_rollback_does_not() {
     let mut model = deployments::model::Model::new();
-    let holder = model.world.server("holder");
+    let holder = model.world.node("holder");
     let first = model.world.package("lib:1.0.0", &holder, "l1");
     let apply = |model: &mut deployments::model::Model, named, package| {
         let run = with_lib(model.template("v1"), named, package);

@@ -2,7 +2,7 @@
 //! the invariants after every transaction.
 //!
 //! A *planner* is a function of `records` that reads a `View` of the store and returns a `Plan`: a transaction and its
-//! result. A *unit* is a package, and a *trigger* is the idempotency key of a run.
+//! result. A *trigger* is the idempotency key of a run.
 
 use std::time::Duration;
 
@@ -14,12 +14,12 @@ use records::nodes::{Register, register};
 use records::ownership::Actor;
 use records::packages::{self, BeginUse, CopyReport, Remove, Reserve, Targets};
 use records::record::{
-    JobSpec, Manifest, ManifestFile, Node, NodeRef, PackageRef, Policy, RestartStrategy, Role, StatedRequest,
-    UnitOrigin,
+    JobSpec, Manifest, ManifestFile, Node, NodeRef, PackageOrigin, PackageRef, Policy, RestartStrategy, Role,
+    StatedRequest,
 };
 use records::runs::{self, Admission};
 use records::testing::Caller;
-use records::{JobId, Plan, Rejection, TriggerId, UnitId, View, invariants, step_violations, testing};
+use records::{JobId, PackageId, Plan, Rejection, TriggerId, View, invariants, step_violations, testing};
 
 /// The size of every test package.
 pub(crate) const PACKAGE_BYTES: u64 = 3;
@@ -85,7 +85,7 @@ impl Default for Writer {
     }
 }
 
-pub(crate) fn unit(text: &str) -> UnitId {
+pub(crate) fn package_id(text: &str) -> PackageId {
     text.parse().unwrap()
 }
 
@@ -234,11 +234,13 @@ impl World {
     }
 
     /// Starts a safe removal even if a schedule or a deployment holds the package, as releases up to 0.6.0 did.
-    pub(crate) fn remove_despite_holders(&self, unit: &UnitId) {
-        let key = records::keys::UnitKey::new(unit);
+    pub(crate) fn remove_despite_holders(&self, package: &PackageId) {
+        let key = records::keys::PackageKey::new(package);
         let found = self.view().get(&key).unwrap().unwrap();
-        let record =
-            records::record::Unit { state: records::record::UnitState::Removing, ..found.value.clone() };
+        let record = records::record::Package {
+            state: records::record::PackageState::Removing,
+            ..found.value.clone()
+        };
         let txn = records::TxnBuilder::new().if_unchanged(&key, &found).put(&key, &record);
         self.commit(txn.returning(())).unwrap();
     }
@@ -252,11 +254,11 @@ impl World {
     }
 
     /// Registers a node that runs jobs.
-    pub(crate) fn server(&self, name: &str) -> Proc {
-        self.server_with_slots(name, DEFAULT_SLOTS)
+    pub(crate) fn node(&self, name: &str) -> Proc {
+        self.node_with_slots(name, DEFAULT_SLOTS)
     }
 
-    pub(crate) fn server_with_slots(&self, name: &str, slots: u32) -> Proc {
+    pub(crate) fn node_with_slots(&self, name: &str, slots: u32) -> Proc {
         self.start(name, &[Role::Jobmaster], slots)
     }
 
@@ -277,10 +279,10 @@ impl World {
         let node = self.on(coordinator);
         node.must(|view| packages::reserve_package(view, &intent));
         node.must(|view| {
-            packages::present(view, &report(&intent.unit, &intent.op, coordinator), PACKAGE_BYTES)
+            packages::present(view, &report(&intent.package, &intent.op, coordinator), PACKAGE_BYTES)
         });
-        node.must(|view| packages::ready(view, &intent.unit, &intent.op, FIRST_EPOCH));
-        PackageRef { unit: intent.unit, op: intent.op }
+        node.must(|view| packages::ready(view, &intent.package, &intent.op, FIRST_EPOCH));
+        PackageRef { id: intent.package, op: intent.op }
     }
 
     /// Does what a node does for a job that is placed on it: claims the job, records the use of its package and starts
@@ -337,9 +339,9 @@ pub(crate) fn node(roles: &[Role], slots: u32, boot: &str) -> Node {
 /// Returns a request to create the package `id` on one node, with the operation id `op-{name}`.
 pub(crate) fn reserve(id: &str, name: &str, coordinator: &Proc) -> Reserve {
     Reserve {
-        unit: unit(id),
+        package: package_id(id),
         op: format!("op-{name}"),
-        origin: UnitOrigin::Icp,
+        origin: PackageOrigin::Icp,
         coordinator: coordinator.me.clone(),
         manifest: Some(content(name)),
         uploading: false,
@@ -355,18 +357,18 @@ pub(crate) fn reserve(id: &str, name: &str, coordinator: &Proc) -> Reserve {
 
 /// Returns a request to remove a package.
 pub(crate) fn remove_request(id: &str) -> Remove {
-    Remove { unit: unit(id), op: None, reason: "removed".into() }
+    Remove { package: package_id(id), op: None, reason: "removed".into() }
 }
 
 /// Returns the report that `proc` sends about its copy of a package.
-pub(crate) fn report(unit: &UnitId, op: &str, proc: &Proc) -> CopyReport {
-    CopyReport { unit: unit.clone(), op: op.into(), me: proc.me.clone(), for_job: None }
+pub(crate) fn report(package: &PackageId, op: &str, proc: &Proc) -> CopyReport {
+    CopyReport { package: package.clone(), op: op.into(), me: proc.me.clone(), for_job: None }
 }
 
 /// Returns a request to record that `job` uses `package` on `proc`.
 pub(crate) fn begin(package: &PackageRef, job: &JobId, proc: &Proc) -> BeginUse {
     BeginUse {
-        unit: package.unit.clone(),
+        package: package.id.clone(),
         op: package.op.clone(),
         me: proc.me.clone(),
         lease: proc.lease,
@@ -402,15 +404,22 @@ pub(crate) fn lookup(
 /// Checks that a step which changes a package's life cycle notifies its live targets, coordinators and holders.
 fn assert_notified(before: &View, after: &View) {
     use kv_client::TypedKey as _;
-    use records::keys::{CopyKey, UnitKey, below};
+    use records::keys::{CopyKey, PackageKey, below};
 
-    for (old, new) in after.snapshot().differences(before.snapshot(), UnitKey::PREFIX.as_bytes()) {
+    for (old, new) in after.snapshot().differences(before.snapshot(), PackageKey::PREFIX.as_bytes()) {
         // The package was created, changed or deleted, so at least one side has its key.
-        let key = UnitKey::decode(std::str::from_utf8(&old.or(new).unwrap().key).unwrap()).unwrap();
-        let [old, new] = [before, after].map(|view| view.readable(&key).unwrap().map(|unit| unit.value));
-        let life_cycle = |unit: &Option<records::record::Unit>| {
-            unit.as_ref().map(|unit| {
-                (unit.state, unit.epoch, unit.uploading, unit.manifest.clone(), unit.targets.clone())
+        let key = PackageKey::decode(std::str::from_utf8(&old.or(new).unwrap().key).unwrap()).unwrap();
+        let [old, new] =
+            [before, after].map(|view| view.readable(&key).unwrap().map(|package| package.value));
+        let life_cycle = |package: &Option<records::record::Package>| {
+            package.as_ref().map(|package| {
+                (
+                    package.state,
+                    package.epoch,
+                    package.uploading,
+                    package.manifest.clone(),
+                    package.targets.clone(),
+                )
             })
         };
         if life_cycle(&old) == life_cycle(&new) {
@@ -419,17 +428,17 @@ fn assert_notified(before: &View, after: &View) {
         let named = old
             .into_iter()
             .chain(new)
-            .flat_map(|unit| unit.targets.into_iter().chain([unit.coordinator.node]));
-        let holders = after.under::<CopyKey>(&below(CopyKey::PREFIX, &key.unit)).unwrap();
+            .flat_map(|package| package.targets.into_iter().chain([package.coordinator.node]));
+        let holders = after.under::<CopyKey>(&below(CopyKey::PREFIX, &key.package)).unwrap();
         for node in named.chain(holders.into_iter().map(|(key, _)| key.node)) {
             let is_notified =
                 [packages::notice_key(&node), packages::shared_notice_key()].iter().any(|notice| {
                     after.get(notice).unwrap().is_some_and(|notice| {
-                        notice.mod_revision == after.revision() && notice.unit == key.unit
+                        notice.mod_revision == after.revision() && notice.package == key.package
                     })
                 });
             let is_alive = records::nodes::current(after, &node).unwrap().is_some();
-            assert!(is_notified || !is_alive, "{node} was not notified about {}", key.unit);
+            assert!(is_notified || !is_alive, "{node} was not notified about {}", key.package);
         }
     }
 }

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, ops::ControlFlow, time::Duration};
 
 use kv_client::Stored;
 use records::{
-    JobId, Rejection, Scope, UnitId, View,
+    JobId, PackageId, Rejection, Scope, View,
     health::{Observed, Reason, odd_hosts},
     jobs::count_load,
     keys::{JobKey, JobOwnerKey, NodeDrainKey, NodeKey, encode_segment},
@@ -187,7 +187,7 @@ impl Client<'_> {
     ) -> Result<bool, Failure> {
         let now = self.sync_clock().await;
         let drain = |view: &View| {
-            if view.get(&NodeKey { node: node.into() })?.is_some_and(|found| !found.is_server()) {
+            if view.get(&NodeKey { node: node.into() })?.is_some_and(|found| !found.runs_jobs()) {
                 let reason = format!("{node} is a dispatcher without JobMasters, so it has no jobs to drain");
                 return Err(Rejection::wrong_state(reason));
             }
@@ -213,8 +213,8 @@ impl Client<'_> {
         self,
         node: &str,
         timeout: Duration,
-        mut report: impl FnMut(&[UnitId]),
-    ) -> Result<Option<Vec<UnitId>>, Failure> {
+        mut report: impl FnMut(&[PackageId]),
+    ) -> Result<Option<Vec<PackageId>>, Failure> {
         const MIN_PAUSE: Duration = Duration::from_millis(200);
         /// A check reads the records of all packages, so the next one waits this many times as long as that took.
         const REST_FACTOR: u32 = 4;

@@ -80,7 +80,7 @@ impl<'a> Client<'a> {
     /// if that cannot be read.
     pub(crate) async fn freeze_advice(self) -> Option<String> {
         let view = self.load(Scope::default().and_all::<FrozenKey>()).await.ok()?;
-        records::frozen::refuse_if_frozen(&view).err().map(|frozen| frozen.text)
+        records::frozen::reject_if_frozen(&view).err().map(|frozen| frozen.text)
     }
 
     /// Calls `read` with the dispatchers or with the first replica that responds, as the context selects.

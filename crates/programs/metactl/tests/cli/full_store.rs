@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use dispatcher::{Dispatcher, DispatcherOptions};
-use jobmaster::HostConfig;
+use jobmaster::NodeConfig;
 use kv_client::{EtcdKv, Kv, KvError};
 use kv_types::{Op, RangeRequest, Txn, limits::MAX_TXN_OPS};
 use serde_json::json;
@@ -28,12 +28,12 @@ async fn start_dispatcher(kv: Arc<dyn Kv>, dir: &Path, shutdown: &Shutdown) -> D
         single_enable: true,
         ..DispatcherOptions::default()
     };
-    Dispatcher::start(kv, options, HostConfig::default(), shutdown.clone()).await.unwrap()
+    Dispatcher::start(kv, options, NodeConfig::default(), shutdown.clone()).await.unwrap()
 }
 
 /// Returns the key and the record of a failed job, as the previous release wrote it. The record has about 8 KB.
 fn failed_job(number: usize) -> (String, String) {
-    let program = records::record::PackageRef { unit: "p:1".parse().unwrap(), op: "o".into() };
+    let program = records::record::PackageRef { id: "p:1".parse().unwrap(), op: "o".into() };
     let record = json!({
         "v": 1, "spec": { "name": "n", "program": program, "jar_file": "a.jar", "parallelism": 1 },
         "trigger": format!("t{number}"), "state": "FAILED", "exit": { "text": "x".repeat(8000) },

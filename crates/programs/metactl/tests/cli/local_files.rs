@@ -139,7 +139,7 @@ async fn a_local_file_gets_four_copies_and_is_replicated_again_when_it_is_reused
     // A seventh node has too little free space to take a copy.
     let (mut options, connect) = cluster.node_setup("full");
     let shutdown = Shutdown::new();
-    options.host.min_free = ByteSize(1 << 60);
+    options.config.min_free = ByteSize(1 << 60);
     let full_node = Node::start(connect(), options, shutdown.clone()).await.unwrap();
     nodes.push(("full".into(), (full_node, shutdown)));
     // No node has the required label, so the job keeps waiting.

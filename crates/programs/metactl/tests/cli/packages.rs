@@ -3,8 +3,8 @@
 
 use records::{
     Scope, TxnBuilder, commit,
-    keys::UnitKey,
-    record::{Unit, UnitState},
+    keys::PackageKey,
+    record::{Package, PackageState},
 };
 use serde_json::json;
 
@@ -186,9 +186,9 @@ async fn a_schedule_is_named_as_a_holder_and_its_release_works_after_a_clean_up(
     assert!(refs.contains("\nschedule  -    nightly"), "{refs}");
 
     // Release 0.6.0 has started the removal.
-    let key = UnitKey { unit: "lib:1.0".parse().unwrap() };
+    let key = PackageKey { package: "lib:1.0".parse().unwrap() };
     let start_removal = |view: &records::View| {
-        let record = Unit { state: UnitState::Removing, ..view.get(&key)?.unwrap().value };
+        let record = Package { state: PackageState::Removing, ..view.get(&key)?.unwrap().value };
         Ok(TxnBuilder::new().put(&key, &record).returning(()))
     };
     commit(&*cluster.kv, &Scope::default().and_key(&key), start_removal).await.unwrap();

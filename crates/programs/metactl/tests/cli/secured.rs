@@ -7,7 +7,7 @@ use std::{
 };
 
 use dispatcher::{Dispatcher, DispatcherOptions};
-use jobmaster::{HostConfig, Node, NodeOptions, SandboxConfig};
+use jobmaster::{Node, NodeConfig, NodeOptions, SandboxConfig};
 use kv_client::{EtcdKv, EtcdOptions, Kv, KvError};
 use replica::{Replica, ReplicaOptions};
 use server_runtime::{ByteSize, Shutdown};
@@ -64,7 +64,7 @@ async fn commands_work_with_certificates_and_tokens_on_a_secured_cluster() {
             Default::default(),
             pki.connector(Some(&cert)),
         );
-        let host = HostConfig {
+        let host = NodeConfig {
             security: security(&pki, &cert),
             work_dir: user.path(name),
             listen_node: Some(any_port),
@@ -72,7 +72,7 @@ async fn commands_work_with_certificates_and_tokens_on_a_secured_cluster() {
             min_free: ByteSize(0),
             // A sandbox needs a job guard (the supervisor of a job), and the test binary cannot act as one.
             sandbox: SandboxConfig { mode: "off".into(), ..SandboxConfig::default() },
-            ..HostConfig::default()
+            ..NodeConfig::default()
         };
         (Arc::new(kv.unwrap()) as Arc<dyn Kv>, host)
     };

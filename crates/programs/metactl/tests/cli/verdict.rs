@@ -105,7 +105,7 @@ async fn status_reports_an_unreachable_flink_cluster() {
     for (name, flink) in [("n1", live_flink.url()), ("n2", dead_flink.clone())] {
         let (mut options, connect) = cluster.node_setup(name);
         let stop = Shutdown::new();
-        options.host.flink_rest = vec![flink];
+        options.config.flink_rest = vec![flink];
         nodes.push((Node::start(connect(), options, stop.clone()).await.unwrap(), stop));
     }
     eventually_async(TIMEOUT, "only the unreachable Flink cluster is reported", || async {

@@ -7,15 +7,15 @@ use kv_client::record::from_bytes;
 use kv_client::{TypedKey as _, to_bytes};
 use kv_types::{Command, DeleteRangeRequest, KeyRange, PutRequest};
 use records::keys::{
-    FrozenKey, JobKey, JobOwnerKey, LoginProviderKey, LoginRuleKey, NodeKey, RunKey, SecretKey, SessionKey,
-    TeamKey, TokenKey, UnitKey,
+    FrozenKey, JobKey, JobOwnerKey, LoginProviderKey, LoginRuleKey, NodeKey, PackageKey, RunKey, SecretKey,
+    SessionKey, TeamKey, TokenKey,
 };
 use records::record::{Frozen, JobOwner, Token};
 use replica::restore::Beginning;
 use serde_json::Value;
 use server_runtime::seams::now_ms;
 
-const PREFIXES: [&str; 4] = [NodeKey::PREFIX, UnitKey::PREFIX, RunKey::PREFIX, JobKey::PREFIX];
+const PREFIXES: [&str; 4] = [NodeKey::PREFIX, PackageKey::PREFIX, RunKey::PREFIX, JobKey::PREFIX];
 
 const PREFIXES_OF_RIGHTS: [&str; 4] =
     [LoginProviderKey::PREFIX, LoginRuleKey::PREFIX, TeamKey::PREFIX, SecretKey::PREFIX];

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use dispatcher::{Dispatcher, DispatcherOptions};
-use jobmaster::{HostConfig, NodeError, WorkDir};
+use jobmaster::{NodeConfig, NodeError, WorkDir};
 use server_runtime::{BootArgs, Shutdown, telemetry::LogConfig};
 use tls_kit::Role;
 
@@ -15,7 +15,7 @@ use crate::supervisor::sibling::Supervisor;
 server_runtime::config! {
     /// A dispatcher's config. The `host` keys for jobs and packages apply only while it also acts as a node.
     pub struct DispatcherRole {
-        include { log: LogConfig, store: StoreConfig, dispatcher: DispatcherOptions, host: HostConfig }
+        include { log: LogConfig, store: StoreConfig, dispatcher: DispatcherOptions, node: NodeConfig }
     }
 }
 
@@ -23,9 +23,9 @@ impl DispatcherRole {
     /// Returns the directory that the process locks while it runs. Dispatchers that run no jobs may share a `work-dir`.
     pub(super) fn locked_directory(&self) -> PathBuf {
         if self.dispatcher.single_enable {
-            self.host.work_dir.join("dispatchers").join(&self.dispatcher.node_name)
+            self.node.work_dir.join("dispatchers").join(&self.dispatcher.node_name)
         } else {
-            self.host.work_dir.clone()
+            self.node.work_dir.clone()
         }
     }
 
@@ -39,8 +39,8 @@ impl DispatcherRole {
 }
 
 fn check(config: &DispatcherRole) -> anyhow::Result<()> {
-    store(&config.store, &config.host.security.load(Role::Dispatcher)?, dispatcher::limits::STORE_DEADLINE)?;
-    Ok(Dispatcher::check(&config.dispatcher, &config.host)?)
+    store(&config.store, &config.node.security.load(Role::Dispatcher)?, dispatcher::limits::STORE_DEADLINE)?;
+    Ok(Dispatcher::check(&config.dispatcher, &config.node)?)
 }
 
 /// Runs a dispatcher until it receives SIGTERM, SIGINT or SIGUSR2.
@@ -52,16 +52,16 @@ pub(crate) async fn run(args: &BootArgs) -> anyhow::Result<()> {
         }
         check(config)
     };
-    let Some(config) = super::boot_with_jobs(args, check, |config| &mut config.host)? else { return Ok(()) };
-    let security = config.host.security.load(Role::Dispatcher)?;
+    let Some(config) = super::boot_with_jobs(args, check, |config| &mut config.node)? else { return Ok(()) };
+    let security = config.node.security.load(Role::Dispatcher)?;
     let kv = store(&config.store, &security, dispatcher::limits::STORE_DEADLINE)?;
-    if !config.store.user.is_empty() && !config.host.security.enable {
+    if !config.store.user.is_empty() && !config.node.security.enable {
         tracing::warn!(
             "the dispatcher logs in to the store (store.user), but its REST API requires no credential: every client \
              that reaches listen.rest can run code; set security.enable"
         );
     }
-    let grace = grace_with_jobs(&config.host);
+    let grace = grace_with_jobs(&config.node);
     let shutdown = Shutdown::on_signals(grace)?;
     let _supervisor = Supervisor::start(&shutdown, &config.dispatcher.node_name, config.locked_directory());
     let directory = if config.dispatcher.single_enable {
@@ -71,7 +71,7 @@ pub(crate) async fn run(args: &BootArgs) -> anyhow::Result<()> {
         None
     };
     let dispatcher =
-        Dispatcher::start_on(directory, kv, config.dispatcher, config.host, shutdown.clone()).await?;
+        Dispatcher::start_on(directory, kv, config.dispatcher, config.node, shutdown.clone()).await?;
     if until_registered(dispatcher.session.clone(), &shutdown).await {
         announce_ready("dispatcher", &format!("rest={}://{}", security.scheme(), dispatcher.rest_address));
     }

@@ -19,7 +19,7 @@ mod settings;
 mod tls;
 mod urls;
 
-use replica::ETCD_VERSION;
+use ::replica::ETCD_VERSION;
 use server_runtime::{ConfigError, service, telemetry};
 
 use self::flags::{Class, FLAGS};
@@ -82,7 +82,7 @@ fn help() -> String {
         let meaning = match flag.class {
             Class::Honoured(by) => by.to_owned(),
             Class::Accepted(why) => format!("accepted, no effect: {why}"),
-            Class::Refused(instead) => format!("refused: {instead}"),
+            Class::Rejected(instead) => format!("refused: {instead}"),
         };
         text += &format!("  {} '{}'\n      {meaning}\n", flag.name, flag.default);
     }

@@ -26,14 +26,14 @@ fn check(config: &JobmasterRole) -> anyhow::Result<()> {
 
 /// Runs a node until it receives SIGTERM, SIGINT or SIGUSR2.
 pub(crate) async fn run(args: &BootArgs) -> anyhow::Result<()> {
-    let Some(config) = super::boot_with_jobs(args, check, |config| &mut config.jobmaster.host)? else {
+    let Some(config) = super::boot_with_jobs(args, check, |config| &mut config.jobmaster.config)? else {
         return Ok(());
     };
     let kv = connect(&config)?;
-    let grace = grace_with_jobs(&config.jobmaster.host);
+    let grace = grace_with_jobs(&config.jobmaster.config);
     let shutdown = Shutdown::on_signals(grace)?;
     let _supervisor =
-        Supervisor::start(&shutdown, &config.jobmaster.node_name, config.jobmaster.host.work_dir.clone());
+        Supervisor::start(&shutdown, &config.jobmaster.node_name, config.jobmaster.config.work_dir.clone());
     adopt_orphans();
     let node = Node::start(kv, config.jobmaster.node_options(), shutdown.clone()).await?;
     if until_registered(node.session(), &shutdown).await {
@@ -44,6 +44,6 @@ pub(crate) async fn run(args: &BootArgs) -> anyhow::Result<()> {
 }
 
 fn connect(config: &JobmasterRole) -> anyhow::Result<Arc<dyn Kv>> {
-    let security = config.jobmaster.host.security.load(Role::Node)?;
+    let security = config.jobmaster.config.security.load(Role::Node)?;
     store(&config.store, &security, EtcdOptions::default().call_timeout)
 }

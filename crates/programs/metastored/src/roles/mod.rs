@@ -13,12 +13,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::jobmaster::HostConfig;
+use ::jobmaster::NodeConfig;
+use ::replica::Replica;
 use anyhow::bail;
 use etcd_api::socket_url::SocketUrl;
 use kv_client::etcd::Login;
 use kv_client::{EtcdKv, EtcdOptions, Kv};
-use replica::Replica;
 use tls_kit::Role;
 use tokio::sync::watch;
 
@@ -116,7 +116,7 @@ fn store(config: &StoreConfig, security: &Security, call_timeout: Duration) -> a
 fn boot_with_jobs<C: Config + Clone + AsRef<LogConfig>>(
     args: &BootArgs,
     check: impl FnOnce(&C) -> anyhow::Result<()>,
-    host: fn(&mut C) -> &mut ::jobmaster::HostConfig,
+    host: fn(&mut C) -> &mut ::jobmaster::NodeConfig,
 ) -> anyhow::Result<Option<C>> {
     let expanded = |file: &Path| expand_path(text::unquote(file.to_str().filter(|_| !file.exists())?)).ok();
     let file = args.config.clone().map(|file| expanded(&file).unwrap_or(file));
@@ -171,7 +171,7 @@ fn adopt_orphans() {
 }
 
 /// How long a process that hosts jobs may take to stop.
-fn grace_with_jobs(host: &HostConfig) -> Duration {
+fn grace_with_jobs(host: &NodeConfig) -> Duration {
     host.stop_grace().max(GRACE)
 }
 
@@ -227,8 +227,8 @@ mod tests {
             let seconds =
                 unit.lines().find_map(|line| line.strip_prefix("TimeoutStopSec=")?.strip_suffix('s'));
             let waits = Duration::from_secs(seconds.expect("TimeoutStopSec").parse().unwrap());
-            let takes = grace_with_jobs(&HostConfig::default());
-            assert!(takes > HostConfig::default().stop_timeout);
+            let takes = grace_with_jobs(&NodeConfig::default());
+            assert!(takes > NodeConfig::default().stop_timeout);
             assert!(waits > takes + Duration::from_secs(5), "{waits:?} is too short for {takes:?}");
         }
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use jobmaster::{
-    HostConfig, ReleaseError, await_successor, kill_left_attempts, prepare_unit_for_successor, release_lease,
+    NodeConfig, ReleaseError, await_successor, kill_left_attempts, prepare_unit_for_successor, release_lease,
 };
 use rustix::process::getpid;
 use server_runtime::boot;
@@ -46,21 +46,21 @@ pub(crate) async fn run(role: &Leased) -> anyhow::Result<()> {
     if let Some((name, directory)) = sibling::supervised() {
         return supervise(role, name, directory).await;
     }
-    let unit_result = std::env::var_os("SERVICE_RESULT");
+    let package_result = std::env::var_os("SERVICE_RESULT");
     // systemd runs ExecStopPost after a clean stop too, which must not wait for a store that is stopping as well.
-    let was_clean = unit_result.as_ref().is_some_and(|result| result == "success");
+    let was_clean = package_result.as_ref().is_some_and(|result| result == "success");
     let Some(dead) = load(role).or_else(|error| if was_clean { Ok(None) } else { Err(error) })? else {
         return Ok(());
     };
     // systemd starts the next process only after ExecStopPost has exited.
-    if unit_result.is_some() && prepare_unit_for_successor(&dead.directory) {
+    if package_result.is_some() && prepare_unit_for_successor(&dead.directory) {
         return Supervisor::start_for_dead_server(&dead.name, &dead.directory)
             .context("failed to start a supervisor for the running jobs");
     }
     if was_clean {
         return Ok(());
     }
-    if unit_result.is_none() && !getpid().is_init() {
+    if package_result.is_none() && !getpid().is_init() {
         return release(&dead).await;
     }
     let released = timeout(BEFORE_RESTART, release(&dead)).await;
@@ -74,7 +74,7 @@ async fn supervise(role: &Leased, name: String, directory: PathBuf) -> anyhow::R
         Ok(None) => return Ok(()),
         // A kept attempt has no deadline, so it must be killed even if the config has become invalid.
         Err(error) => {
-            if !await_successor(None, &name, &directory, HostConfig::default().reattach_timeout).await {
+            if !await_successor(None, &name, &directory, NodeConfig::default().reattach_timeout).await {
                 kill_left_attempts(&directory).await?;
             }
             return Err(error);
@@ -114,8 +114,8 @@ fn load(role: &Leased) -> anyhow::Result<Option<DeadProcess>> {
             let Some(config) = boot::start::<DispatcherRole>(args, |_| Ok(()))? else { return Ok(None) };
             DeadProcess {
                 directory: config.locked_directory(),
-                security: config.host.security.load(Role::Dispatcher)?,
-                reattach_timeout: config.host.reattach_timeout,
+                security: config.node.security.load(Role::Dispatcher)?,
+                reattach_timeout: config.node.reattach_timeout,
                 name: config.dispatcher.node_name,
                 job_retention: config.dispatcher.job_retention,
                 store: config.store,
@@ -124,9 +124,9 @@ fn load(role: &Leased) -> anyhow::Result<Option<DeadProcess>> {
         Leased::Jobmaster(args) => {
             let Some(config) = boot::start::<JobmasterRole>(args, |_| Ok(()))? else { return Ok(None) };
             DeadProcess {
-                security: config.jobmaster.host.security.load(Role::Node)?,
-                reattach_timeout: config.jobmaster.host.reattach_timeout,
-                directory: config.jobmaster.host.work_dir,
+                security: config.jobmaster.config.security.load(Role::Node)?,
+                reattach_timeout: config.jobmaster.config.reattach_timeout,
+                directory: config.jobmaster.config.work_dir,
                 name: config.jobmaster.node_name,
                 job_retention: config.jobmaster.job_retention,
                 store: config.store,

@@ -4,7 +4,7 @@ use std::{net::SocketAddr, path::PathBuf};
 
 use anyhow::Context as _;
 use dispatcher::{Dispatcher, DispatcherOptions, JobDefaults};
-use jobmaster::HostConfig;
+use jobmaster::NodeConfig;
 use replica::ReplicaOptions;
 use server_runtime::security::Security;
 use server_runtime::{BootArgs, ConfigError, Shutdown, shutdown::GRACE, telemetry::LogConfig};
@@ -23,7 +23,7 @@ const NAME: &str = "standalone";
 server_runtime::config! {
     /// The config of a standalone process.
     pub struct StandaloneRole {
-        include { log: LogConfig, host: HostConfig, restart: JobDefaults }
+        include { log: LogConfig, node: NodeConfig, restart: JobDefaults }
         /// Directory for all data: the store in replica/, uploads in upload/, and packages and jobs in work/ unless
         /// work-dir is set.
         "data-dir" => data_dir: PathBuf = "metastore-data".into(),
@@ -46,7 +46,7 @@ server_runtime::config! {
 impl StandaloneRole {
     fn with_ports(mut self, ports: Ports) -> Self {
         if ports == Ports::Free {
-            let node = self.host.listen_node.insert(self.host.node_ports().0);
+            let node = self.node.listen_node.insert(self.node.node_ports().0);
             let listens = [&mut self.listen_client, &mut self.listen_peer, &mut self.listen_rest, node];
             listens.into_iter().for_each(|listen| listen.set_port(0));
         }
@@ -59,7 +59,7 @@ impl StandaloneRole {
             data_dir: self.data_dir.join("replica"),
             listen_client: self.listen_client,
             listen_peer: self.listen_peer,
-            security: self.host.security.clone(),
+            security: self.node.security.clone(),
             insecure: self.insecure,
             ..ReplicaOptions::default()
         }
@@ -81,12 +81,12 @@ impl StandaloneRole {
 
     /// Loads the one certificate that all parts share.
     fn security(&self) -> Result<Security, ConfigError> {
-        if self.host.security.enable {
+        if self.node.security.enable {
             let why = "standalone has one certificate, and a secured cluster needs one for each role; use \
                        `local-cluster.sh start --secure` or `metactl cluster init`";
             return Err(ConfigError::invalid("security.enable", why));
         }
-        let security = self.host.security.load(Role::Dispatcher)?;
+        let security = self.node.security.load(Role::Dispatcher)?;
         // The dispatcher connects to the replica and to the node port like any other client.
         if let Some(tls) = security.tls().filter(|_| security.calls_use_tls()) {
             tls.check_mutual()?;
@@ -113,25 +113,25 @@ impl StandaloneRole {
     fn check(&self) -> anyhow::Result<()> {
         self.security()?;
         self.replica().check()?;
-        Ok(Dispatcher::check(&self.dispatcher(), &self.host())?)
+        Ok(Dispatcher::check(&self.dispatcher(), &self.node())?)
     }
 
-    fn host(&self) -> HostConfig {
-        let mut host = self.host.clone();
-        if host.work_dir == HostConfig::default().work_dir {
-            host.work_dir = self.data_dir.join("work");
+    fn node(&self) -> NodeConfig {
+        let mut node = self.node.clone();
+        if node.work_dir == NodeConfig::default().work_dir {
+            node.work_dir = self.data_dir.join("work");
         }
-        host
+        node
     }
 }
 
 /// Runs all three roles until the process receives SIGTERM or SIGINT.
 pub(crate) async fn run(args: &BootArgs, ports: Ports) -> anyhow::Result<()> {
-    let Some(config) = super::boot_with_jobs(args, StandaloneRole::check, |config| &mut config.host)? else {
+    let Some(config) = super::boot_with_jobs(args, StandaloneRole::check, |config| &mut config.node)? else {
         return Ok(());
     };
     let mut config = config.with_ports(ports);
-    let grace = grace_with_jobs(&config.host);
+    let grace = grace_with_jobs(&config.node);
     let shutdown = Shutdown::on_signals(grace + GRACE)?;
     adopt_orphans();
     let replica = start_replica(config.replica(), &shutdown).await?;
@@ -141,7 +141,7 @@ pub(crate) async fn run(args: &BootArgs, ports: Ports) -> anyhow::Result<()> {
     let security = config.security()?;
     let kv = store(&own, &security, dispatcher::limits::STORE_DEADLINE)?;
     let consumers = Shutdown::new();
-    let dispatcher = Dispatcher::start(kv, config.dispatcher(), config.host(), consumers.clone()).await?;
+    let dispatcher = Dispatcher::start(kv, config.dispatcher(), config.node(), consumers.clone()).await?;
     tokio::select! {
         () = replica.ready() => {}
         () = shutdown.begun() => {}

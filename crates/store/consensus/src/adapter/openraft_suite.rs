@@ -37,7 +37,7 @@ impl Clock for RealClock {
     }
 }
 
-/// The suite applies logs with holes. The core refuses a hole, and rightly; here it is filled.
+/// The suite applies logs with holes. The core rejects a hole, and rightly; here it is filled.
 struct Filled(StateMachine);
 
 impl RaftStateMachine<TypeConfig> for Filled {

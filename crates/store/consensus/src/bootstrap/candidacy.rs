@@ -143,7 +143,7 @@ impl Candidacy {
                 }
                 Step::Wait(missing) => missing,
                 Step::Fail(index) => {
-                    return Err(StartError::Refused(format!(
+                    return Err(StartError::Rejected(format!(
                         "{} already runs a cluster that did not start from the data restored to {}, or that has \
                          another member {name}. To join that cluster, start {name} with an empty data directory. To \
                          use this data, stop all members, and restore the same snapshot on each",

@@ -89,7 +89,7 @@ pub(crate) async fn form_or_join(
             Some(formation)
         }
         Decision::Join { id, .. } if known != 0 && id == discovery.me.id => {
-            return Err(StartError::Refused(format!(
+            return Err(StartError::Rejected(format!(
                 "the cluster lists {} as a member, but its Raft log is empty, so its votes and acknowledged entries \
                  are lost. Remove it from the cluster and re-add it",
                 options.node_name
@@ -216,7 +216,7 @@ impl<'a> Forming<'a> {
                 Err("too few members have cluster.form-by-majority enabled; waiting for all members".into())
             }
             Round::Wait(missing) => Err(missing),
-            Round::Rejected(reason) => return Err(StartError::Refused(reason)),
+            Round::Rejected(reason) => return Err(StartError::Rejected(reason)),
         })
     }
 
@@ -328,7 +328,7 @@ impl<'a> Forming<'a> {
         let name = &peer.name;
         Ok(match admission::call(seams.net.as_ref(), hello, &peer.peer_addr, connect, &request).await {
             Ok(AdmissionResponse::Member { id, cluster_id }) => Ok(Decision::Join { id, cluster_id }),
-            Ok(AdmissionResponse::Rejected(reason)) => return Err(StartError::Refused(reason)),
+            Ok(AdmissionResponse::Rejected(reason)) => return Err(StartError::Rejected(reason)),
             Ok(AdmissionResponse::Wait(reason)) => Err(format!("{name}: {reason}")),
             Ok(other) => Err(format!("unexpected response from {name}: {other:?}")),
             Err(error) => Err(format!("{name} has a cluster; failed to claim a member slot: {error}")),

@@ -227,7 +227,7 @@ pub(crate) async fn check_directory(
         // The list may have only a few members, which all lag. The data directory knows the others.
         let known = disk.peer_addresses(options, seams).await?;
         if is_removed(&probe_all(client, known, cluster_id, limit).await) {
-            return Err(StartError::Refused(removed(options)));
+            return Err(StartError::Rejected(removed(options)));
         }
     }
     let namesake =
@@ -243,7 +243,7 @@ pub(crate) async fn check_directory(
     }
     match namesake.filter(|_| announces && !results.contains(&ProbeResult::Member)) {
         None => Ok(rivals.into_iter().max_by_key(|rival| rival.revision)),
-        Some(peer) => Err(StartError::Refused(format!(
+        Some(peer) => Err(StartError::Rejected(format!(
             "{} is the data directory of member {:x} of cluster {cluster_id:x}, but {} lists {} under another id, so \
              the directory belongs to another cluster. Set data-dir to this replica's own directory, or set \
              cluster.initial to the replicas of the directory's cluster",
@@ -263,7 +263,7 @@ pub(crate) async fn check_rival(
     revision: Revision,
 ) -> Result<(), StartError> {
     match rival.filter(|rival| rival.revision > revision) {
-        Some(successor) => Err(StartError::Refused(record_replacement(options, seams, &successor).await)),
+        Some(successor) => Err(StartError::Rejected(record_replacement(options, seams, &successor).await)),
         None => Ok(()),
     }
 }
@@ -282,7 +282,7 @@ pub(crate) async fn check_not_replaced(
     let peers = options.initial.iter().filter(|peer| peer.name != options.node_name);
     let addresses = peers.map(|peer| peer.peer_addr.clone()).collect();
     probe_all(client, addresses, disk.identity.cluster_id, TLS_PROBE_TIMEOUT).await;
-    Err(StartError::Refused(replaced(options, "as the file `replaced` in its data directory records")))
+    Err(StartError::Rejected(replaced(options, "as the file `replaced` in its data directory records")))
 }
 
 /// Marks the data directory, and returns the error message.

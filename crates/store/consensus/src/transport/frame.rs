@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_length_bomb_and_a_cut_are_refused() {
+    async fn a_length_bomb_and_a_cut_are_rejected() {
         let mut bomb = (u32::MAX).to_le_bytes().to_vec();
         bomb.extend_from_slice(&[0; 64]);
         assert!(read(&mut bomb.as_slice()).await.is_err());

@@ -106,7 +106,7 @@ pub enum ChangeRejection {
 pub enum ChangeError {
     /// The leader rejected the change.
     #[error(transparent)]
-    Refused(#[from] ChangeRejection),
+    Rejected(#[from] ChangeRejection),
     /// No leader accepted the change before the deadline. It was not applied and never will be.
     #[error("timed out waiting for a leader")]
     NoLeader,

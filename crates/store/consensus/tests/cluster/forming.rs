@@ -180,7 +180,7 @@ async fn a_directory_of_another_cluster_with_the_same_names_is_rejected() {
     let own_dir = ours.nodes[2].options.data_dir.clone();
     ours.nodes[2].options.data_dir = theirs.nodes[2].options.data_dir.clone();
     let error = ours.nodes[2].try_start().await.unwrap_err();
-    assert!(matches!(&error, StartError::Refused(why) if why.contains("another cluster")), "{error}");
+    assert!(matches!(&error, StartError::Rejected(why) if why.contains("another cluster")), "{error}");
     // With their own directories, both replicas rejoin their clusters.
     ours.nodes[2].options.data_dir = own_dir;
     ours.nodes[2].start().await;
@@ -198,7 +198,7 @@ async fn a_member_with_an_emptied_directory_is_rejected() {
     cluster.nodes[0].stop().await;
     cluster.nodes[0].remove_data_dir();
     let error = cluster.nodes[0].try_start().await.unwrap_err();
-    assert!(matches!(&error, StartError::Refused(why) if why.contains("re-add")), "{error}");
+    assert!(matches!(&error, StartError::Rejected(why) if why.contains("re-add")), "{error}");
     // The other two members still have a quorum.
     write(cluster.at(1), "k", "w").await;
     cluster.stop().await;

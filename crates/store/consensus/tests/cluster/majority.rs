@@ -63,7 +63,7 @@ async fn three_of_five_form_without_the_first_and_the_others_join_later() {
     cluster.nodes[2].stop().await;
     cluster.nodes[2].remove_data_dir();
     let error = cluster.nodes[2].try_start().await.unwrap_err();
-    assert!(matches!(&error, StartError::Refused(why) if why.contains("re-add")), "{error}");
+    assert!(matches!(&error, StartError::Rejected(why) if why.contains("re-add")), "{error}");
     cluster.stop().await;
 }
 

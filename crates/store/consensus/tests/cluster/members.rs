@@ -77,7 +77,7 @@ async fn a_member_slot_can_be_claimed_only_once() {
         cluster.nodes[3].options.initial.last_mut().unwrap().name = name.into();
         let error = cluster.nodes[3].try_start().await.unwrap_err();
         // "emove" matches both "Remove" and "remove".
-        assert!(matches!(&error, StartError::Refused(why) if why.contains("emove")), "{name}: {error}");
+        assert!(matches!(&error, StartError::Rejected(why) if why.contains("emove")), "{name}: {error}");
     }
     cluster.nodes[3].remove_data_dir();
     // After the member is removed and added again, an empty directory can join.
@@ -99,7 +99,7 @@ async fn a_learner_becomes_a_voter_only_when_promoted() {
     let promote = MemberChange::Promote { id };
     // The learner has not started, so it is not in sync with the leader.
     let early = cluster.at(0).change_members(promote.clone(), TIMEOUT).await;
-    assert_eq!(early, Err(ChangeError::Refused(ChangeRejection::NotInSync)));
+    assert_eq!(early, Err(ChangeError::Rejected(ChangeRejection::NotInSync)));
     cluster.nodes[3].start().await;
     cluster.wait_until_serving().await;
     write(cluster.at(0), "k", "v").await;
@@ -112,7 +112,7 @@ async fn a_learner_becomes_a_voter_only_when_promoted() {
     let promoted = async {
         loop {
             match cluster.at(3).change_members(promote.clone(), TIMEOUT).await {
-                Err(ChangeError::Refused(ChangeRejection::NotInSync)) => tokio::task::yield_now().await,
+                Err(ChangeError::Rejected(ChangeRejection::NotInSync)) => tokio::task::yield_now().await,
                 outcome => break outcome,
             }
         }
@@ -120,7 +120,7 @@ async fn a_learner_becomes_a_voter_only_when_promoted() {
     tokio::time::timeout(TIMEOUT, promoted).await.unwrap().unwrap();
     wait_for_voter_count(cluster.at(0), 4).await;
     let again = cluster.at(2).change_members(promote, TIMEOUT).await;
-    assert_eq!(again, Err(ChangeError::Refused(ChangeRejection::NotLearner)));
+    assert_eq!(again, Err(ChangeError::Rejected(ChangeRejection::NotLearner)));
     cluster.stop().await;
 }
 
@@ -139,9 +139,9 @@ async fn a_removed_leader_transfers_leadership_and_stops() {
     // The removed member cannot start from its directory again.
     cluster.nodes[leader].stop().await;
     let error = cluster.nodes[leader].try_start().await.unwrap_err();
-    assert!(matches!(&error, StartError::Refused(why) if why.contains("removed")), "{error}");
+    assert!(matches!(&error, StartError::Rejected(why) if why.contains("removed")), "{error}");
     let again = cluster.at(other).change_members(MemberChange::Remove { id }, TIMEOUT).await;
-    assert_eq!(again, Err(ChangeError::Refused(ChangeRejection::NotFound)));
+    assert_eq!(again, Err(ChangeError::Rejected(ChangeRejection::NotFound)));
     cluster.stop().await;
 }
 
@@ -156,7 +156,7 @@ async fn a_dead_member_can_be_replaced_but_a_removal_that_loses_quorum_is_reject
     // Removing one of the two live members would lose the quorum.
     let change = MemberChange::Remove { id: ids[other] };
     let rejected = cluster.at(alive).change_members(change, TIMEOUT).await;
-    assert_eq!(rejected, Err(ChangeError::Refused(ChangeRejection::LosesMajority)));
+    assert_eq!(rejected, Err(ChangeError::Rejected(ChangeRejection::LosesMajority)));
     cluster.at(alive).change_members(MemberChange::Remove { id: ids[dead] }, TIMEOUT).await.unwrap();
     cluster.add_node("r4").await;
     add_member(cluster.at(other), &cluster.nodes[3], Role::Voter).await;

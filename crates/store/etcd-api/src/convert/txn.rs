@@ -277,9 +277,9 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_operation_is_refused() {
+    fn an_empty_operation_is_rejected() {
         let request = pb::TxnRequest { success: vec![pb::RequestOp { request: None }], ..Default::default() };
-        assert_eq!(txn_from_wire(request, MAX_TXN_OPS), Err(WireError::Refused(Rejection::KeyNotFound)));
+        assert_eq!(txn_from_wire(request, MAX_TXN_OPS), Err(WireError::Rejected(Rejection::KeyNotFound)));
     }
 
     /// The order is etcd 3.7.3's: each operation with all its checks, then the next one.
@@ -291,15 +291,15 @@ mod tests {
             let range = pb::RangeRequest { key: "k".into(), sort_order: 9, ..Default::default() };
             op(Some(Request::RequestRange(range)))
         };
-        let refused = |success, max_ops| {
+        let rejected = |success, max_ops| {
             let request = pb::TxnRequest { success, ..Default::default() };
             txn_from_wire(request, max_ops).unwrap_err()
         };
-        assert_eq!(refused(vec![nameless(), unsorted()], 2), Rejection::EmptyKey.into());
-        assert_eq!(refused(vec![unsorted(), nameless()], 2), Rejection::InvalidSortOption.into());
-        assert_eq!(refused(vec![nameless(), unsorted()], 1), Rejection::TooManyOps.into());
+        assert_eq!(rejected(vec![nameless(), unsorted()], 2), Rejection::EmptyKey.into());
+        assert_eq!(rejected(vec![unsorted(), nameless()], 2), Rejection::InvalidSortOption.into());
+        assert_eq!(rejected(vec![nameless(), unsorted()], 1), Rejection::TooManyOps.into());
         let inner = pb::TxnRequest { success: vec![nameless()], ..Default::default() };
         let inner = op(Some(Request::RequestTxn(inner)));
-        assert_eq!(refused(vec![inner, op(None)], 2), Rejection::TooManyOps.into());
+        assert_eq!(rejected(vec![inner, op(None)], 2), Rejection::TooManyOps.into());
     }
 }

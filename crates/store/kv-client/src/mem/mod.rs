@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use etcd_api::status::{classify, refusal_to_status};
+use etcd_api::status::{classify, rejection_to_status};
 use futures_util::{StreamExt, stream};
 use kv_types::{
     DeleteRangeReply, DeleteRangeRequest, LeaseId, Op, OpReply, PutReply, PutRequest, RangeReply,
@@ -87,7 +87,7 @@ impl MemKv {
 
 /// Converts a rejection to the error that the network client would return.
 fn rejected(rejection: Rejection) -> KvError {
-    classify(&refusal_to_status(&rejection)).into()
+    classify(&rejection_to_status(&rejection)).into()
 }
 
 fn wrong_reply() -> KvError {

@@ -121,7 +121,7 @@ fn status(error: KvError) -> Status {
     match error {
         KvError::Rejected { code, message } => Status::new(Code::from(code), message),
         KvError::Compacted { compact_revision } => {
-            etcd_api::status::refusal_to_status(&kv_types::Rejection::Compacted { compact_revision })
+            etcd_api::status::rejection_to_status(&kv_types::Rejection::Compacted { compact_revision })
         }
         KvError::NotSent(message) | KvError::Unknown(message) => Status::unavailable(message),
     }

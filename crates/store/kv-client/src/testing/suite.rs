@@ -25,7 +25,7 @@ pub async fn run(kv: Arc<dyn Kv>, prefix: &str) {
     transactions(case("txn")).await;
     nested_transactions(case("nested")).await;
     compares(case("compare")).await;
-    refusals(case("refusals")).await;
+    rejections(case("refusals")).await;
     leases(case("lease")).await;
     watches(case("watch")).await;
     progress(case("progress")).await;
@@ -160,21 +160,21 @@ async fn nested_transactions(case: Case) {
         "one revision: {kvs:?}"
     );
 
-    let refused = |success: Vec<Op>| case.kv.txn(Txn { success, ..Txn::default() });
+    let send = |success: Vec<Op>| case.kv.txn(Txn { success, ..Txn::default() });
     let duplicate = "etcdserver: duplicate key given in txn request";
     let put_c = Txn { failure: vec![Op::put(c.clone(), "2")], ..Txn::default() };
-    let twice = refused(vec![Op::Txn(inner.clone()), Op::Txn(put_c.clone())]).await;
+    let twice = send(vec![Op::Txn(inner.clone()), Op::Txn(put_c.clone())]).await;
     assert_eq!(rejected(twice).1, duplicate, "neighbours");
-    let above = refused(vec![Op::delete(c.clone()), Op::Txn(put_c)]).await;
+    let above = send(vec![Op::delete(c.clone()), Op::Txn(put_c)]).await;
     assert_eq!(rejected(above).1, duplicate, "a level apart");
     let either =
         Txn { success: vec![Op::put(c.clone(), "2")], failure: vec![Op::delete(c)], ..Txn::default() };
-    assert!(refused(vec![Op::Txn(either)]).await.is_ok(), "only one of two branches runs");
+    assert!(send(vec![Op::Txn(either)]).await.is_ok(), "only one of two branches runs");
 
     let missing = PutRequest { key: case.key("none"), ignore_value: true, ..PutRequest::default() };
     let missing = Txn { success: vec![Op::Put(missing)], ..Txn::default() };
-    let refusal = refused(vec![Op::put(b.clone(), "2"), Op::Txn(missing)]).await;
-    assert_eq!(rejected(refusal).1, "etcdserver: key not found");
+    let rejection = send(vec![Op::put(b.clone(), "2"), Op::Txn(missing)]).await;
+    assert_eq!(rejected(rejection).1, "etcdserver: key not found");
     let kept = case.kv.range(RangeRequest::get(b)).await.unwrap().value.kvs;
     assert_eq!(kept[0].value, "1", "nothing is half done");
     let deep =
@@ -228,7 +228,7 @@ async fn compares(case: Case) {
     }
 }
 
-async fn refusals(case: Case) {
+async fn rejections(case: Case) {
     let twice =
         Txn { success: vec![Op::put(case.key("a"), "1"), Op::put(case.key("a"), "2")], ..Txn::default() };
     assert_eq!(rejected(case.kv.txn(twice).await).0, 3, "one key written twice");

@@ -14,14 +14,14 @@ pub(crate) mod tokens;
 use std::error::Error as _;
 use std::sync::Arc;
 
-use etcd_api::status::refusal_to_status;
+use etcd_api::status::rejection_to_status;
 use kv_types::{AuthRejection, Rejection};
 use tonic::Status;
 
 /// Returns etcd's status for an authentication or authorization error.
 pub(crate) fn auth_error(rejection: AuthRejection) -> Status {
     let rejection = Rejection::Auth(rejection);
-    let mut status = refusal_to_status(&rejection);
+    let mut status = rejection_to_status(&rejection);
     status.set_source(Arc::new(rejection));
     status
 }

@@ -2,13 +2,13 @@
 
 mod access;
 mod clocks;
-pub(crate) mod consensus;
 mod deletions;
 pub(crate) mod flows;
 pub(crate) mod gate;
 mod health;
 mod login;
 pub(crate) mod quota;
+pub(crate) mod raft;
 pub(crate) mod space;
 mod strangers;
 pub(crate) mod values;
@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use consensus::{NotSent, ProposeError, RaftStatus, Workers};
 use etcd_api::pb::etcdserverpb::ResponseHeader;
-use etcd_api::status::{CORRUPT, NO_LEADER, NOT_FOR_LEARNER, NOT_SERVING, refusal_to_status};
+use etcd_api::status::{CORRUPT, NO_LEADER, NOT_FOR_LEARNER, NOT_SERVING, rejection_to_status};
 use fair_queue::Flow;
 use futures_util::future::BoxFuture;
 use kv_types::limits::RequestLimits;
@@ -35,9 +35,9 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
 
-use self::consensus::Consensus;
 use self::flows::CallerName;
 use self::quota::Quota;
+use self::raft::Consensus;
 use self::space::{SpaceGate, growth};
 use self::values::read_disk;
 use crate::auth::auth_error;
@@ -191,7 +191,7 @@ impl Context {
     /// Rejects a request that exceeds `limits.request-bytes`. As in etcd, the encoded size counts.
     pub(crate) fn check_size(&self, request: &impl Message) -> Result<(), Status> {
         if request.encoded_len() > self.limits.bytes {
-            return Err(refusal_to_status(&Rejection::RequestTooLarge));
+            return Err(rejection_to_status(&Rejection::RequestTooLarge));
         }
         Ok(())
     }
@@ -239,7 +239,7 @@ impl Context {
                 // Deduplication no longer tracks this sequence number, so an earlier copy may have been applied.
                 Err(Rejection::OriginRetired | Rejection::BelowLowWater) => Err(outcome_unknown()),
                 Err(Rejection::Auth(rejection)) => Err(auth_error(rejection)),
-                Err(rejection) => Err(refusal_to_status(&rejection)),
+                Err(rejection) => Err(rejection_to_status(&rejection)),
             }
         })
     }
@@ -250,7 +250,7 @@ impl Context {
 
     /// Rejects a command that breaks a request limit, and every command during a CORRUPT alarm.
     fn validate(&self, command: &Command) -> Result<(), Status> {
-        Core::validate_within(command, &self.limits).map_err(|rejection| refusal_to_status(&rejection))?;
+        Core::validate_within(command, &self.limits).map_err(|rejection| rejection_to_status(&rejection))?;
         self.check_alarms().map(drop)
     }
 

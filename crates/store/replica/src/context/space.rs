@@ -10,7 +10,7 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use consensus::{DiskSpace, NotSent, ProposeError, RaftStatus};
-use etcd_api::status::refusal_to_status;
+use etcd_api::status::rejection_to_status;
 use kv_types::{Command, Op, PutRequest, Rejection, Txn};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -91,7 +91,7 @@ impl Context {
         let members_if_serving =
             |status: &RaftStatus| status.serving.then(|| status.members.len().max(1) as u64);
         let Some(members) = members_if_serving(&self.status.borrow()) else { return Ok(None) };
-        let no_space = || refusal_to_status(&Rejection::NoSpace);
+        let no_space = || rejection_to_status(&Rejection::NoSpace);
         // Locked before the state is read: a write leaves `in_flight` only after it is applied.
         let mut accounts = self.space.accounts.lock();
         if self.check_alarms()? {

@@ -1,7 +1,7 @@
 //! Decides whether a store that is not secured serves another account of its host. See [`server_runtime::accounts`].
 
 use connections::Stranger;
-use etcd_api::status::refusal_to_status;
+use etcd_api::status::rejection_to_status;
 use kv_types::{KeyRange, RangeRequest};
 use serde::Deserialize;
 use server_runtime::accounts::{self, NotAdmitted};
@@ -44,7 +44,7 @@ impl Context {
     async fn registered_accounts(&self) -> Result<Vec<u32>, Status> {
         let request = RangeRequest { range: KeyRange::prefix(REGISTRATIONS), ..RangeRequest::default() };
         let snapshot = self.core.read().snapshot();
-        let lookup = snapshot.lookup(&request).map_err(|rejection| refusal_to_status(&rejection))?;
+        let lookup = snapshot.lookup(&request).map_err(|rejection| rejection_to_status(&rejection))?;
         let found = self.load(lookup, &Deadline::SERVER).await?;
         let registrations = found.contents().filter_map(|content| serde_json::from_slice(content.value).ok());
         Ok(registrations.flat_map(|registration: Registration| registration.accounts).collect())

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use consensus::{BoxFuture, Workers, blocking};
-use etcd_api::status::{TOO_MANY_REQUESTS, refusal_to_status};
+use etcd_api::status::{TOO_MANY_REQUESTS, rejection_to_status};
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use kv_types::limits::RequestLimits;
 use kv_types::{Command, Op, Txn};
@@ -59,7 +59,7 @@ pub(crate) fn txn_in_memory(
         return Ok(None);
     }
     let (succeeded, lookups) =
-        snapshot.lookup_txn(txn, limits, &loaded).map_err(|error| refusal_to_status(&error))?;
+        snapshot.lookup_txn(txn, limits, &loaded).map_err(|error| rejection_to_status(&error))?;
     let found: Option<_> = lookups.into_iter().map(|lookup| lookup.in_memory().ok()).collect();
     Ok(found.map(|found| (succeeded, found)))
 }
@@ -143,7 +143,7 @@ impl Context {
             Ok(snapshot.lookup_txn(&txn, &limits, &loaded))
         };
         let evaluated = read_disk(&*self.workers, deadline, evaluate).await?;
-        let (succeeded, lookups) = evaluated.map_err(|error| refusal_to_status(&error))?;
+        let (succeeded, lookups) = evaluated.map_err(|error| rejection_to_status(&error))?;
         Ok((succeeded, self.load_all(lookups, deadline).await?))
     }
 }

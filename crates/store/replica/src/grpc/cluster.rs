@@ -130,7 +130,7 @@ fn peer_addr(urls: &[String], security: &ReplicaSecurity) -> Result<String, Stat
 /// Returns etcd's status for a membership change that was rejected or whose outcome is unknown.
 fn change_error(error: &ChangeError) -> Status {
     let rejection = match error {
-        ChangeError::Refused(rejection) => rejection,
+        ChangeError::Rejected(rejection) => rejection,
         ChangeError::NoLeader => return Status::unavailable(NO_LEADER),
         ChangeError::Unknown => return outcome_unknown(),
     };
@@ -222,7 +222,7 @@ impl Cluster for ClusterService {
             // As in etcd, "member not found" takes precedence over invalid URLs.
             context.read_index(&deadline).await?;
             if !context.consensus.members().iter().any(|member| member.id == id) {
-                return Err(change_error(&ChangeError::Refused(ChangeRejection::NotFound)));
+                return Err(change_error(&ChangeError::Rejected(ChangeRejection::NotFound)));
             }
             let change = MemberChange::Update { id, peer_addr: peer_addr(&peer_ur_ls, &context.security)? };
             let members = self.change(&caller, change, &deadline).await?;

@@ -11,7 +11,7 @@ use etcd_api::convert::{
 };
 use etcd_api::pb::etcdserverpb as pb;
 use etcd_api::pb::etcdserverpb::kv_server::Kv;
-use etcd_api::status::{SERVER_STOPPED, refusal_to_status};
+use etcd_api::status::{SERVER_STOPPED, rejection_to_status};
 use futures_util::{Stream, StreamExt, stream};
 use kv_types::{Command, Op, RangeRequest, Response as Applied, SortOrder, SortTarget, Txn};
 use prost::Message;
@@ -250,7 +250,7 @@ impl KvService {
         let response = if request.range.is_single() {
             let (revision, lookup) = {
                 let core = self.0.authorize(&caller, "Range", Need::Read(&request.range))?;
-                (core.revision(), core.lookup(&request).map_err(|rejection| refusal_to_status(&rejection))?)
+                (core.revision(), core.lookup(&request).map_err(|rejection| rejection_to_status(&rejection))?)
             };
             StoredRange::unless_in_memory(self.0.header(revision), lookup)
         } else {
@@ -278,7 +278,7 @@ impl KvService {
         let (header, keys) = (self.0.header(snapshot.revision()), snapshot.keys_to_visit(&request));
         let read =
             move || snapshot.lookup(&request).map(|lookup| StoredRange::unless_in_memory(header, lookup));
-        self.visit(keys, read).await?.map_err(|rejection| refusal_to_status(&rejection))
+        self.visit(keys, read).await?.map_err(|rejection| rejection_to_status(&rejection))
     }
 
     async fn read_stream(

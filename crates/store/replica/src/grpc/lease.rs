@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use etcd_api::pb::etcdserverpb as pb;
 use etcd_api::pb::etcdserverpb::lease_server::Lease;
-use etcd_api::status::{NO_LEADER, SERVER_STOPPED, refusal_to_status};
+use etcd_api::status::{NO_LEADER, SERVER_STOPPED, rejection_to_status};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
@@ -84,7 +84,7 @@ impl Lease for LeaseService {
             let caller = Caller::of(&request);
             let pb::LeaseGrantRequest { ttl, id } = request.into_inner();
             if ttl > MAX_LEASE_TTL_S {
-                return Err(refusal_to_status(&Rejection::LeaseTtlTooLarge));
+                return Err(rejection_to_status(&Rejection::LeaseTtlTooLarge));
             }
             let command = Command::LeaseGrant { id: self.lease_id(id), ttl: ttl.max(MIN_LEASE_TTL_S) };
             let (revision, applied) = context.propose_for(caller, command, deadline).await?;

@@ -9,7 +9,7 @@ use etcd_api::pb::etcdserverpb as pb;
 use etcd_api::pb::etcdserverpb::alarm_request::AlarmAction;
 use etcd_api::pb::etcdserverpb::downgrade_request::DowngradeAction;
 use etcd_api::pb::etcdserverpb::maintenance_server::Maintenance;
-use etcd_api::status::{DAMAGED, OVERLOADED_HEADER, SERVER_STOPPED, refusal_to_status};
+use etcd_api::status::{DAMAGED, OVERLOADED_HEADER, SERVER_STOPPED, rejection_to_status};
 use futures_util::Stream;
 use kv_types::controls::{Control, active};
 use kv_types::{Alarm, AlarmKind, Command};
@@ -270,7 +270,7 @@ impl Maintenance for MaintenanceService {
             let of = if active(Control::HashKvOfNewest) { revision } else { hash_revision };
             let hash = blocking(&*context.workers, move || snapshot.hash_kv(of)).await;
             let hash = hash.map_err(|_| Status::internal("the hashing task failed"))?;
-            let hash = fold(hash.map_err(|rejection| refusal_to_status(&rejection))?);
+            let hash = fold(hash.map_err(|rejection| rejection_to_status(&rejection))?);
             let header = context.header(revision);
             Ok(Response::new(pb::HashKvResponse { header, hash, compact_revision, hash_revision }))
         };

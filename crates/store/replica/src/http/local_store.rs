@@ -10,7 +10,7 @@ use axum::http::request::Parts;
 use etcd_api::convert::event_from_wire;
 use etcd_api::pb::etcdserverpb as pb;
 use etcd_api::pb::etcdserverpb::watch_request::RequestUnion;
-use etcd_api::status::{SERVER_STOPPED, refusal_to_status};
+use etcd_api::status::{SERVER_STOPPED, rejection_to_status};
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use kv_types::{Event, KeyRange, Op, OpReply, RangeReply, RangeRequest, Revision, Txn, TxnReply};
 use server_runtime::overload::Overload;
@@ -63,7 +63,7 @@ impl LocalStore {
     /// Reads a range, linearizably unless it is `serializable`. Also returns the store's revision.
     pub async fn range(&self, request: &RangeRequest) -> Result<(Revision, RangeReply), Status> {
         let snapshot = self.snapshot(request.serializable).await?;
-        let lookup = snapshot.lookup(request).map_err(|rejection| refusal_to_status(&rejection))?;
+        let lookup = snapshot.lookup(request).map_err(|rejection| rejection_to_status(&rejection))?;
         Ok((snapshot.revision(), self.context.load(lookup, &Deadline::SERVER).await?.reply()))
     }
 

@@ -335,8 +335,8 @@ mod tests {
         let body = Body::new(http_body_util::StreamBody::new(futures_util::stream::iter(frames)));
         let answer = count_response(Response::new(body), None, begin("/etcdserverpb.KV/Put"));
         answer.into_body().collect().await.unwrap();
-        let refused = tonic::Status::not_found("x").into_http();
-        drop(count_response(refused, None, begin("/etcdserverpb.KV/Put")));
+        let rejected = tonic::Status::not_found("x").into_http();
+        drop(count_response(rejected, None, begin("/etcdserverpb.KV/Put")));
         drop(begin("/etcdserverpb.KV/Put"));
         let (started, ended) = ends(&traffic, "Put");
         let (unseen, seen): (Vec<_>, Vec<_>) = ended.into_iter().partition(|(_, count)| *count == 0);

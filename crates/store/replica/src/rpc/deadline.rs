@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use consensus::{NotSent, ProposeError, ReadError};
 use etcd_api::status::{
-    DEADLINE_EXCEEDED, NO_LEADER, REQUEST_TIMED_OUT, SERVER_STOPPED, TOO_MANY_REQUESTS, refusal_to_status,
+    DEADLINE_EXCEEDED, NO_LEADER, REQUEST_TIMED_OUT, SERVER_STOPPED, TOO_MANY_REQUESTS, rejection_to_status,
 };
 use http::HeaderName;
 use kv_types::Rejection;
@@ -45,7 +45,7 @@ impl Deadline {
             ProposeError::Unknown => outcome_unknown(),
             ProposeError::NotSent(NotSent::NoLeader) => Status::unavailable(NO_LEADER),
             ProposeError::NotSent(NotSent::Overloaded) => Status::resource_exhausted(TOO_MANY_REQUESTS),
-            ProposeError::NotSent(NotSent::TooLarge) => refusal_to_status(&Rejection::RequestTooLarge),
+            ProposeError::NotSent(NotSent::TooLarge) => rejection_to_status(&Rejection::RequestTooLarge),
             ProposeError::Stopped => Status::unavailable(SERVER_STOPPED),
         }
     }

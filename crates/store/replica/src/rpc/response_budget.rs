@@ -119,8 +119,8 @@ mod tests {
         let deadline = Deadline { timeout: Duration::from_secs(1), is_from_client: true };
         let first = budget.take(3 << 20, &deadline).await.unwrap();
         assert!(budget.take(1000, &deadline).await.unwrap().is_none(), "a short one needs none");
-        let refused = budget.take(2 << 20, &deadline).await.err().unwrap();
-        assert_eq!((refused.code(), refused.message()), (Code::ResourceExhausted, TOO_MANY_REQUESTS));
+        let rejected = budget.take(2 << 20, &deadline).await.err().unwrap();
+        assert_eq!((rejected.code(), rejected.message()), (Code::ResourceExhausted, TOO_MANY_REQUESTS));
         let copy = first.clone();
         drop(first);
         assert!(budget.take(2 << 20, &deadline).await.is_err(), "the answer is still under way");

@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_codecs_refusal_is_put_in_etcds_words() {
+    fn the_codecs_rejection_is_put_in_etcds_words() {
         let text =
             "Error, decoded message length too large: found 3145738 bytes, the limit is: 2097152 bytes";
         let response = too_large_as_etcd(Status::out_of_range(text).into_http());

@@ -11,7 +11,7 @@ use consensus::RaftStatus;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::context::consensus::Consensus;
+use crate::context::raft::Consensus;
 use crate::metrics::counters::{Counters, count};
 
 /// Election timeouts without a response after which the leader counts as lost, as in etcd.

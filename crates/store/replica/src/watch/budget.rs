@@ -74,18 +74,18 @@ impl Budget {
     }
 
     /// Events that exceed the whole budget take all of it.
-    fn units_for(&self, bytes: usize) -> u32 {
+    fn packages_for(&self, bytes: usize) -> u32 {
         u32::try_from(bytes.saturating_mul(COPIES).div_ceil(UNIT_BYTES)).unwrap_or(u32::MAX).min(self.units)
     }
 
     /// True if `share` is large enough for `bytes` of events.
     pub(super) fn covers(&self, share: &Share, bytes: usize) -> bool {
-        share.units.num_permits() >= self.units_for(bytes) as usize
+        share.units.num_permits() >= self.packages_for(bytes) as usize
     }
 
     /// Takes a share for `bytes` of events, if it is free and no stream waits.
     pub(super) fn try_take(&self, bytes: usize, account: &Account) -> Option<Arc<Share>> {
-        let units = self.free.clone().try_acquire_many_owned(self.units_for(bytes));
+        let units = self.free.clone().try_acquire_many_owned(self.packages_for(bytes));
         units.inspect_err(|_| self.report_shortage(account)).ok().map(Share::new)
     }
 
@@ -93,7 +93,7 @@ impl Budget {
     pub(super) async fn take(&self, bytes: usize, account: &Account, is_newcomer: bool) -> Arc<Share> {
         let mut acquire = std::pin::pin!(async {
             let _turn = if is_newcomer { Some(self.newcomers.lock().await) } else { None };
-            self.free.clone().acquire_many_owned(self.units_for(bytes)).await
+            self.free.clone().acquire_many_owned(self.packages_for(bytes)).await
         });
         loop {
             match timeout(SHORTAGE_INTERVAL, &mut acquire).await {

@@ -252,8 +252,8 @@ impl Reader {
         let header = Some(self.headers.header(delivery.revision));
         let mut part = WatchResponse { header, watch_id: spec.id, ..Default::default() };
         let (mut bytes, mut last_revision) = (0, 0);
-        let is_same_unit = |a: &Event, b: &Event| !spec.fragment && a.kv.mod_revision == b.kv.mod_revision;
-        for unit in delivery.events.events.chunk_by(is_same_unit) {
+        let is_same_package = |a: &Event, b: &Event| !spec.fragment && a.kv.mod_revision == b.kv.mod_revision;
+        for unit in delivery.events.events.chunk_by(is_same_package) {
             let (revision, start) = (unit[0].kv.mod_revision, part.events.len());
             let wanted = unit.iter().filter(|event| revision >= delivery.from && spec.wants(event));
             part.events.extend(wanted.map(|event| event_to_wire(event, spec.prev_kv)));

@@ -321,11 +321,11 @@ async fn a_member_without_space_for_a_checkpoint_reports_it_and_catches_up_later
     let cluster_serves = true;
     let problem = etcd_api::status::member_problem(&errors, cluster_serves).unwrap();
     assert!(problem.starts_with("cannot catch up") && problem.contains("/data/"), "{problem}");
-    // `refusals` counts the operations that the full disk has failed. The backoff between transfers starts at 500 ms, so
+    // `rejections` counts the operations that the full disk has failed. The backoff between transfers starts at 500 ms, so
     // only a few can fail in 2 s.
-    let before = disks[2].refusals();
+    let before = disks[2].rejections();
     tokio::time::sleep(Duration::from_secs(2)).await;
-    assert!(disks[2].refusals() - before < 8, "{} attempts in 2 s", disks[2].refusals() - before);
+    assert!(disks[2].rejections() - before < 8, "{} attempts in 2 s", disks[2].rejections() - before);
 
     // With enough space it catches up.
     remove_capacity_limit(&disks[2]);

@@ -66,7 +66,7 @@ impl NodeFacts {
 
 /// Returns the `/taskmanagers` entry of a live node.
 pub(crate) fn task_manager_of(jobs: &JobSnapshot, id: &str) -> Result<Option<Value>, Rejection> {
-    let node = NodeFacts::all(jobs)?.into_iter().find(|node| node.name == id && node.node.is_server());
+    let node = NodeFacts::all(jobs)?.into_iter().find(|node| node.name == id && node.node.runs_jobs());
     Ok(node.map(|node| node.to_task_manager()))
 }
 

@@ -22,7 +22,7 @@ pub(crate) async fn overview(State(app): State<AppState>, request: Request) -> R
     let freshness = freshness_of(&request)?;
     let counts = count_jobs(&StoreReader::new(&app, freshness)).await?;
     let known = app.live_jobs(freshness).await?;
-    let servers: Vec<_> = NodeFacts::all(&known)?.into_iter().filter(|n| n.node.is_server()).collect();
+    let nodes: Vec<_> = NodeFacts::all(&known)?.into_iter().filter(|n| n.node.runs_jobs()).collect();
     // A proxied Flink cluster counts its own jobs.
     let (is_proxy, size) = (app.flink.is_some(), |count: u64| usize::try_from(count).unwrap_or(usize::MAX));
     let jobs_running = if is_proxy {
@@ -35,9 +35,9 @@ pub(crate) async fn overview(State(app): State<AppState>, request: Request) -> R
         size(counts.ended(state).saturating_sub(on_flink))
     };
     let ours = Overview {
-        taskmanagers: servers.len(),
-        slots_total: servers.iter().map(NodeFacts::slots).sum(),
-        slots_available: servers.iter().map(|node| node.free).sum(),
+        taskmanagers: nodes.len(),
+        slots_total: nodes.iter().map(NodeFacts::slots).sum(),
+        slots_available: nodes.iter().map(|node| node.free).sum(),
         jobs_running,
         jobs_finished: ended(JobState::Finished),
         jobs_cancelled: ended(JobState::Canceled),
@@ -72,9 +72,9 @@ pub(crate) async fn task_managers(
     request: Request,
 ) -> Result<Response, ApiError> {
     let known = app.live_jobs(freshness_of(&request)?).await?;
-    let servers = NodeFacts::all(&known)?.into_iter().filter(|node| node.node.is_server());
-    let servers: Vec<Value> = servers.map(|node| node.to_task_manager()).collect();
-    Ok(respond::ok(&json!({ "taskmanagers": servers })))
+    let nodes = NodeFacts::all(&known)?.into_iter().filter(|node| node.node.runs_jobs());
+    let nodes: Vec<Value> = nodes.map(|node| node.to_task_manager()).collect();
+    Ok(respond::ok(&json!({ "taskmanagers": nodes })))
 }
 
 /// Lists the live dispatchers and nodes.

@@ -82,7 +82,7 @@ fn targets_of(app: &AppState, key: &NodeKey, node: &Node) -> Vec<Target> {
         let url = node.rest_url().map(|base| format!("{base}/reconcilers?local=true"));
         asked.push(Target { node: key.node.clone(), role: "dispatcher", address, url });
     }
-    if node.is_server() && node.node_address.is_some() {
+    if node.runs_jobs() && node.node_address.is_some() {
         let (node, address) = (key.node.clone(), node.node_address.clone());
         asked.push(Target { node, role: "server", address, url: None });
     }

@@ -33,7 +33,7 @@ pub(crate) async fn run_application(
     let _permit = app.upload_permit(Caller::of(&request)).await?;
     let (actor, query) = (actor_of(&request), request.uri().query().unwrap_or_default().to_owned());
     let body = json_body(request).await?;
-    let failed = |error: ClusterError| flink_proxy::refused(&raw.0, &error);
+    let failed = |error: ClusterError| flink_proxy::rejection_response(&raw.0, &error);
     let about = match flink.about().await {
         Ok(about) => about,
         Err(error) => return Ok(failed(error)),
@@ -47,7 +47,7 @@ pub(crate) async fn run_application(
     }
     let key = JarKey { jar: id.clone() };
     let jar = app.fresh(Scope::default().and_key(&key)).await?.get(&key)?.ok_or_else(|| missing_jar(&id))?;
-    let file = file_of(&app, &actor, &jar.unit, None, &jar.digest, HeaderMap::new()).await?;
+    let file = file_of(&app, &actor, &jar.package, None, &jar.digest, HeaderMap::new()).await?;
     let submitted = flink.run_application(&name_on_flink(&id), file.into_body(), &query, body).await;
     Ok(submitted.unwrap_or_else(failed))
 }

@@ -10,7 +10,7 @@ use flink_api::answers::{JarEntry, JarFile, JarList, JarUploaded};
 use flink_api::{RestError, respond, upload};
 use http::{HeaderMap, StatusCode};
 use kv_client::TypedKey as _;
-use records::keys::{JarKey, UnitKey};
+use records::keys::{JarKey, PackageKey};
 use records::packages::{AddJar, add_jar, delete_jar, jars, ready_package};
 use records::record::Jar;
 use records::{Failure, Plan, Rejection, Scope, TxnBuilder, View, damaged};
@@ -79,7 +79,7 @@ pub(crate) async fn upload(State(app): State<AppState>, request: Request) -> Res
         jar_deploy::deploy_upload(&app, &file, &actor, stem.as_deref().unwrap_or_default()).await?;
     let id = format!("{uuid}_{}", file.name);
     let jar = Jar {
-        unit: package.unit.clone(),
+        package: package.id.clone(),
         op: package.op.clone(),
         file_name: file.name.clone(),
         digest: file.digest.clone(),
@@ -90,7 +90,7 @@ pub(crate) async fn upload(State(app): State<AppState>, request: Request) -> Res
     let intent = AddJar { id, jar };
     let id = store_id(&app, &intent, stem.as_deref()).await?;
     app.metrics.uploads.inc();
-    tracing::info!(jar = id, package = %package.unit, bytes = file.bytes, "JAR uploaded");
+    tracing::info!(jar = id, package = %package.id, bytes = file.bytes, "JAR uploaded");
     let response = warn_if_under_replicated(respond::ok(&JarUploaded::of(&id)), &id, &holders);
     Ok(with_created(response, format!("JAR {id}")))
 }
@@ -104,7 +104,7 @@ fn earlier_upload(view: &View, stem: &str) -> Result<Option<String>, Rejection> 
 /// Stores the JAR's id and returns it. If a concurrent attempt with the same stem has won, it returns the id of that one, and
 /// the package reconciler removes this attempt's package.
 async fn store_id(app: &AppState, intent: &AddJar, stem: Option<&str>) -> Result<String, ApiError> {
-    let (key, scope) = (JarKey { jar: intent.id.clone() }, Scope::version(&intent.jar.unit));
+    let (key, scope) = (JarKey { jar: intent.id.clone() }, Scope::version(&intent.jar.package));
     let Some(stem) = stem else {
         app.commit_only_write(&scope.and_key(&key), "GET /jars", |view| add_jar(view, intent)).await?;
         return Ok(key.jar);
@@ -113,10 +113,10 @@ async fn store_id(app: &AppState, intent: &AddJar, stem: Option<&str>) -> Result
         if let Some(id) = earlier_upload(view, stem)? {
             return Ok(Plan::already(id));
         }
-        ready_package(view, &intent.jar.unit)?;
+        ready_package(view, &intent.jar.package)?;
         Ok(TxnBuilder::new()
             .if_prefix_empty(&format!("{}{stem}", JarKey::PREFIX))
-            .if_unchanged_since(view, &UnitKey::new(&intent.jar.unit))
+            .if_unchanged_since(view, &PackageKey::new(&intent.jar.package))
             .put(&key, &intent.jar)
             .returning(intent.id.clone()))
     };
@@ -199,14 +199,14 @@ pub(crate) async fn delete(
         )
         .into());
     };
-    let scope = Scope::version(&jar.unit).and_key(&key);
+    let scope = Scope::version(&jar.package).and_key(&key);
     match app.commit_plan(&scope, |view| actor.check(view, &key).and_then(|()| delete_jar(view, &id))).await {
         Ok(_) => {
             flink_proxy::jars::delete_copies(&app, &id);
             Ok(respond::empty(StatusCode::OK))
         }
         // A concurrent request has already deleted it.
-        Err(Failure::Refused(rejection)) if rejection.class == records::Class::NotFound => {
+        Err(Failure::Rejected(rejection)) if rejection.class == records::Class::NotFound => {
             Ok(respond::empty(StatusCode::OK))
         }
         Err(failure) => Err(of_failure(failure, "GET /jars")),
@@ -230,10 +230,11 @@ pub(crate) async fn plan(
     let _permit = app.upload_permit(Caller::of(&request)).await?;
     let (actor, query) = (actor_of(&request), request.uri().query().unwrap_or_default().to_owned());
     let request = json_body(request).await?;
-    let file = file_of(&app, &actor, &jar.unit, None, &jar.digest, HeaderMap::new()).await?;
+    let file = file_of(&app, &actor, &jar.package, None, &jar.digest, HeaderMap::new()).await?;
     if !file.status().is_success() {
         return Ok(file);
     }
     let planned = flink.plan(file.into_body(), &query, request).await;
-    Ok(planned.map_or_else(|error| flink_proxy::refused(&raw.0, &error), |plan| respond::ok(&plan)))
+    Ok(planned
+        .map_or_else(|error| flink_proxy::rejection_response(&raw.0, &error), |plan| respond::ok(&plan)))
 }

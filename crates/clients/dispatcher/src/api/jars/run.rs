@@ -116,7 +116,7 @@ fn to_flink_error(error: ApiError, jar_id: &str) -> ApiError {
             ))
             .into()
         }
-        ApiError::Refused(rejection) if rejection.class == Class::JobIdInUse => {
+        ApiError::Rejected(rejection) if rejection.class == Class::JobIdInUse => {
             RestError::handler(StatusCode::BAD_REQUEST, NOT_EXECUTED)
                 .caused_by(&format!(
                     "org.apache.flink.runtime.client.DuplicateJobSubmissionException: Job has already been \

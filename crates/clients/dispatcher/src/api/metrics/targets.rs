@@ -12,7 +12,7 @@ use flink_api::respond;
 use kv_client::KvError;
 use kv_client::inspect::Member;
 use records::audience::Audience;
-use records::frozen::refuse_if_frozen;
+use records::frozen::reject_if_frozen;
 use records::keys::{FrozenKey, ScheduleKey};
 use records::ownership::Owned as _;
 use records::record::{Job, Overlap};
@@ -52,7 +52,7 @@ pub(crate) async fn list(State(app): State<AppState>, request: Request) -> Resul
     let (replicas, registered) =
         tokio::try_join!(replicas(&app), app.fresh(nodes::departures_scope().and_all::<FrozenKey>()))?;
     // No process can register in a frozen cluster.
-    refuse_if_frozen(&registered).map_err(|rejection| unavailable(rejection.text))?;
+    reject_if_frozen(&registered).map_err(|rejection| unavailable(rejection.text))?;
     let work = app.mirror.view_at(registered.revision()).await;
     let work = work.ok_or_else(|| unavailable("this dispatcher lags behind the store; try again"))?;
 

@@ -7,7 +7,7 @@ use utoipa::{IntoParams, ToSchema};
 #[derive(Debug, IntoParams)]
 #[into_params(parameter_in = Path)]
 #[expect(dead_code, reason = "handlers extract the path as a tuple")]
-pub(crate) struct UnitPath {
+pub(crate) struct PackagePath {
     /// The package name: a letter or digit, then up to 127 letters, digits, dots, dashes or underscores.
     #[param(example = "mylib")]
     pub name: String,

@@ -15,13 +15,13 @@ use client_runtime::node_api::{Verified, VerifiedFile, WHOLE};
 use flink_api::respond;
 use http::StatusCode;
 use kv_client::{Stored, TypedKey};
-use records::keys::{CopyKey, NodeKey, UnitKey, below, encode_value};
+use records::keys::{CopyKey, NodeKey, PackageKey, below, encode_value};
 use records::packages::ready_package;
-use records::record::Unit;
-use records::{Class, Rejection, Scope, UnitId, View};
+use records::record::Package;
+use records::{Class, PackageId, Rejection, Scope, View};
 use rest_types::{Checked, ErrorResponse, FileRow, RepairRow};
 
-use crate::api::openapi::inputs::UnitPath;
+use crate::api::openapi::inputs::PackagePath;
 use crate::api::packages::coordinator::path_of;
 use crate::error::ApiError;
 use crate::limits::{CHECK_ANSWER, CHECK_BYTES_PER_SECOND, CHECK_LONGEST};
@@ -50,7 +50,7 @@ struct NodeReport {
 /// Each node with a copy hashes all of its files and compares them with the manifest. Nothing is changed without
 /// `repair`.
 #[utoipa::path(post, path = "/icp/{name}/{version}/check", tag = "packages", operation_id = "icp_check",
-    params(UnitPath, ("repair" = Option<bool>, Query, description = "Replace damaged copies"),
+    params(PackagePath, ("repair" = Option<bool>, Query, description = "Replace damaged copies"),
         ("timeout_ms" = Option<u64>, Query, description = "The timeout for each node. Defaults to 30 seconds plus one second for every 16 MiB")),
     responses((status = 200, description = "The findings for each copy", body = Checked),
         (status = 404, description = "The package does not exist", body = ErrorResponse),
@@ -60,25 +60,26 @@ pub(crate) async fn check(
     Path((name, version)): Path<(String, String)>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let unit = UnitId::new(&name, &version)?;
+    let package_id = PackageId::new(&name, &version)?;
     let query = parameters_of(&request, &["repair", "timeout_ms"])?;
     let repair = flag_of(&query, "repair")?;
     let requested_limit = timeout_of(&query)?;
-    let before = app.fresh(Scope::version(&unit)).await?;
-    let package = ready_package(&before, &unit)?;
-    let Some(found) = before.get(&UnitKey::new(&unit))? else {
-        return Err(Rejection::not_found(format!("there is no package {unit}")).into());
+    let before = app.fresh(Scope::version(&package_id)).await?;
+    let package = ready_package(&before, &package_id)?;
+    let Some(found) = before.get(&PackageKey::new(&package_id))? else {
+        return Err(Rejection::not_found(format!("there is no package {package_id}")).into());
     };
     let limit = requested_limit.unwrap_or_else(|| default_timeout(found.bytes));
-    let holders = holders(&before, &unit, &package.op)?;
-    let requests = holders.iter().map(|holder| verify_copy(&app, &unit, &package.op, holder, repair, limit));
+    let holders = holders(&before, &package_id, &package.op)?;
+    let requests =
+        holders.iter().map(|holder| verify_copy(&app, &package_id, &package.op, holder, repair, limit));
     let reports = call_all(requests).await;
-    let after = app.fresh(Scope::version(&unit)).await?;
-    unchanged(&unit, &found, after.get(&UnitKey::new(&unit))?.as_ref())?;
+    let after = app.fresh(Scope::version(&package_id)).await?;
+    unchanged(&package_id, &found, after.get(&PackageKey::new(&package_id))?.as_ref())?;
     let repairs = repair.then(|| reports.iter().filter_map(|report| report.repair.clone()).collect());
     let rows = reports.into_iter().flat_map(|report| report.rows).collect();
-    let checked = Checked::new(unit.clone(), found.value, rows, repairs);
-    tracing::info!(package = %unit, clean = checked.clean, nodes = holders.len(), repair, "verified the package's copies");
+    let checked = Checked::new(package_id.clone(), found.value, rows, repairs);
+    tracing::info!(package = %package_id, clean = checked.clean, nodes = holders.len(), repair, "verified the package's copies");
     Ok(respond::ok(&checked))
 }
 
@@ -87,9 +88,9 @@ fn default_timeout(bytes: u64) -> Duration {
     (CHECK_ANSWER + Duration::from_secs(bytes / CHECK_BYTES_PER_SECOND)).min(CHECK_LONGEST)
 }
 
-fn holders(view: &View, unit: &UnitId, op: &str) -> Result<Vec<Holder>, Rejection> {
+fn holders(view: &View, package: &PackageId, op: &str) -> Result<Vec<Holder>, Rejection> {
     let mut holders = Vec::new();
-    for (key, copy) in view.under::<CopyKey>(&below(CopyKey::PREFIX, unit))? {
+    for (key, copy) in view.under::<CopyKey>(&below(CopyKey::PREFIX, package))? {
         if copy.op != op {
             continue;
         }
@@ -102,19 +103,23 @@ fn holders(view: &View, unit: &UnitId, op: &str) -> Result<Vec<Holder>, Rejectio
 }
 
 /// Fails if the package was replaced or removed during the check.
-fn unchanged(unit: &UnitId, before: &Unit, after: Option<&Stored<Unit>>) -> Result<(), Rejection> {
+fn unchanged(
+    package: &PackageId,
+    before: &Package,
+    after: Option<&Stored<Package>>,
+) -> Result<(), Rejection> {
     let change = match after {
         Some(after) if after.op != before.op => "it was replaced",
         Some(after) if after.state != before.state => "it is being removed",
         Some(_) => return Ok(()),
         None => "it was removed",
     };
-    Err(Rejection::new(Class::ChangedDuringCheck, format!("{unit} changed during the check: {change}")))
+    Err(Rejection::new(Class::ChangedDuringCheck, format!("{package} changed during the check: {change}")))
 }
 
 async fn verify_copy(
     app: &AppState,
-    unit: &UnitId,
+    package: &PackageId,
     op: &str,
     holder: &Holder,
     repair: bool,
@@ -123,7 +128,7 @@ async fn verify_copy(
     let whole = |state: &str, detail| FileRow::new(&holder.node, WHOLE, state, detail);
     let unreachable = |reason| NodeReport { rows: vec![whole("UNREACHABLE", Some(reason))], repair: None };
     let Some(address) = &holder.address else { return unreachable("the node is not alive".into()) };
-    let path = format!("{}/verify?op={}&repair={repair}", path_of(unit), encode_value(op));
+    let path = format!("{}/verify?op={}&repair={repair}", path_of(package), encode_value(op));
     let response = match app.nodes.post(address, &path, limit).await {
         Ok(response) if response.status == StatusCode::OK => response.body,
         Ok(response) => {

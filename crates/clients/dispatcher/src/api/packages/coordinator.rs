@@ -6,10 +6,10 @@ use axum::response::Response;
 use client_runtime::node_api::{MAX_FILE_LIST_BYTES, NodeError, NodeResponse};
 use flink_api::{RestError, respond};
 use http::StatusCode;
-use records::keys::{UnitKey, encode_segment};
+use records::keys::{PackageKey, encode_segment};
 use records::packages::{PackageStatus, is_content_named, stalled, standby};
-use records::record::UnitState;
-use records::{Rejection, Scope, UnitId, View};
+use records::record::PackageState;
+use records::{PackageId, Rejection, Scope, View};
 use rest_types::ErrorCode;
 use serde::Deserialize as _;
 
@@ -21,8 +21,8 @@ use crate::state::AppState;
 
 /// Returns the address of a node that responds to a probe. The probe is needed because a streamed body cannot be
 /// retried.
-pub(crate) async fn reachable_server(app: &AppState) -> Result<String, ApiError> {
-    let mut last = error::no_server_node();
+pub(crate) async fn reachable_node(app: &AppState) -> Result<String, ApiError> {
+    let mut last = error::no_live_node();
     for address in candidates(app, None).await? {
         match probe(app, &address).await {
             Ok(()) => return Ok(address),
@@ -34,9 +34,9 @@ pub(crate) async fn reachable_server(app: &AppState) -> Result<String, ApiError>
 
 /// Returns the addresses of the nodes in the order in which they are asked to coordinate.
 async fn candidates(app: &AppState, preferred: Option<String>) -> Result<Vec<String>, ApiError> {
-    let mut servers = app.live_servers().await?;
-    servers.sort_by_key(|(name, _)| Some(name) != preferred.as_ref());
-    Ok(servers.into_iter().filter_map(|(_, node)| node.value.node_address).collect())
+    let mut nodes = app.live_nodes().await?;
+    nodes.sort_by_key(|(name, _)| Some(name) != preferred.as_ref());
+    Ok(nodes.into_iter().filter_map(|(_, node)| node.value.node_address).collect())
 }
 
 async fn probe(app: &AppState, address: &str) -> Result<(), RestError> {
@@ -51,11 +51,11 @@ async fn probe(app: &AppState, address: &str) -> Result<(), RestError> {
 
 /// Relays the coordinator's response to a create. Adds a `Warning` if the package is READY on fewer than two live
 /// nodes.
-pub(crate) fn created(unit: &UnitId, reply: &NodeResponse) -> Response {
+pub(crate) fn created(package: &PackageId, reply: &NodeResponse) -> Response {
     let response = respond::json(reply.status, &reply.body);
     match PackageStatus::deserialize(&reply.body) {
         Ok(status) if reply.status == StatusCode::OK => {
-            warn_if_under_replicated(response, &unit.to_string(), &status.holders())
+            warn_if_under_replicated(response, &package.to_string(), &status.holders())
         }
         _ => response,
     }
@@ -64,49 +64,50 @@ pub(crate) fn created(unit: &UnitId, reply: &NodeResponse) -> Response {
 /// Starts a create from a JSON file list, for `PUT /icp/:name/:version`.
 pub(crate) async fn begin(
     app: &AppState,
-    unit: &UnitId,
+    package: &PackageId,
     passed: &str,
     request: Request,
 ) -> Result<Response, ApiError> {
     let list: Bytes = text_body(request, MAX_FILE_LIST_BYTES, "the list of files").await?.into();
     // The chosen node reports an unreadable record.
-    let preferred = node_with_upload(&app.fresh(Scope::operation(unit)).await?, unit).ok().flatten();
-    let path = format!("{}?{passed}", path_of(unit));
-    let (mut without_space, mut last) = (None, error::no_server_node());
+    let preferred = node_with_upload(&app.fresh(Scope::operation(package)).await?, package).ok().flatten();
+    let path = format!("{}?{passed}", path_of(package));
+    let (mut without_space, mut last) = (None, error::no_live_node());
     for address in candidates(app, preferred).await? {
         if let Err(error) = probe(app, &address).await {
             last = error;
             continue;
         }
         let reply = app.nodes.post_json(&address, &path, list.clone()).await;
-        let reply = reply.map_err(|error| unknown(&error, unit))?;
+        let reply = reply.map_err(|error| unknown(&error, package))?;
         // Any node will do for a job's local file. One without the space has reserved nothing.
-        if reply.status != StatusCode::INSUFFICIENT_STORAGE || !is_content_named(unit) {
-            return Ok(created(unit, &reply));
+        if reply.status != StatusCode::INSUFFICIENT_STORAGE || !is_content_named(package) {
+            return Ok(created(package, &reply));
         }
-        without_space = Some(created(unit, &reply));
+        without_space = Some(created(package, &reply));
     }
     without_space.ok_or_else(|| last.into())
 }
 
 /// Returns the node that should get a repeated file list, because it knows which files have arrived: the create's coordinator,
 /// or its standby if the coordinator is lost.
-fn node_with_upload(view: &View, unit: &UnitId) -> Result<Option<String>, Rejection> {
-    if let Some(found) = stalled(view, unit)? {
+fn node_with_upload(view: &View, package: &PackageId) -> Result<Option<String>, Rejection> {
+    if let Some(found) = stalled(view, package)? {
         return standby(view, &found);
     }
-    let uploading =
-        view.get(&UnitKey::new(unit))?.filter(|found| found.state == UnitState::Creating && found.uploading);
+    let uploading = view
+        .get(&PackageKey::new(package))?
+        .filter(|found| found.state == PackageState::Creating && found.uploading);
     Ok(uploading.map(|found| found.value.coordinator.node))
 }
 
 /// Returns the 502 for a change that a node did not respond to, whose outcome is unknown.
-pub(crate) fn unknown(error: &NodeError, unit: &UnitId) -> RestError {
-    let text = format!("{error}; outcome unknown: check GET /icp/{}/{}", unit.name, unit.version);
+pub(crate) fn unknown(error: &NodeError, package: &PackageId) -> RestError {
+    let text = format!("{error}; outcome unknown: check GET /icp/{}/{}", package.name, package.version);
     error::with_code(RestError::new(StatusCode::BAD_GATEWAY, text), ErrorCode::CoordinatorLost.code())
 }
 
 /// Returns the package's path in the node API.
-pub(crate) fn path_of(unit: &UnitId) -> String {
-    format!("/packages/{}/{}", encode_segment(&unit.name), encode_segment(&unit.version))
+pub(crate) fn path_of(package: &PackageId) -> String {
+    format!("/packages/{}/{}", encode_segment(&package.name), encode_segment(&package.version))
 }

@@ -5,16 +5,16 @@ use axum::response::Response;
 use flink_api::{RestError, respond};
 use http::StatusCode;
 use package_files::{DiskState, OnDisk};
-use records::keys::{NodeKey, UnitKey};
+use records::keys::{NodeKey, PackageKey};
 use records::names::check_node;
-use records::nodes::servers_line;
+use records::nodes::nodes_line;
 use records::packages::{Found, Published, Refs, node_packages, refs as plan_refs};
-use records::{Rejection, Scope, UnitId, View, mod_revision};
+use records::{PackageId, Rejection, Scope, View, mod_revision};
 use rest_types::{ErrorResponse, NodePackages, Pulled};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::api::openapi::inputs::UnitPath;
+use crate::api::openapi::inputs::PackagePath;
 use crate::api::packages::coordinator::path_of;
 use crate::error::{ApiError, bad_request};
 use crate::limits::{DEPLOY_DEADLINE, NODE_ANSWER};
@@ -23,7 +23,7 @@ use crate::state::AppState;
 
 /// Lists the schedules, deployments, jobs and nodes that hold a package.
 #[utoipa::path(get, path = "/icp/{name}/{version}/refs", tag = "packages", operation_id = "icp_refs",
-    params(UnitPath, Stale),
+    params(PackagePath, Stale),
     responses((status = 200, description = "The package's references", body = Refs),
         (status = 404, description = "The package does not exist", body = ErrorResponse)))]
 pub(crate) async fn refs(
@@ -32,17 +32,17 @@ pub(crate) async fn refs(
     request: Request,
 ) -> Result<Response, ApiError> {
     let app = app.visible_to(request.extensions());
-    let unit = UnitId::new(&name, &version)?;
+    let package = PackageId::new(&name, &version)?;
     let freshness = Stale::of(&request)?.freshness();
-    let view = app.view(Scope::version(&unit), freshness).await?;
-    Ok(respond::ok(&plan_refs(&view, &unit)?))
+    let view = app.view(Scope::version(&package), freshness).await?;
+    Ok(respond::ok(&plan_refs(&view, &package)?))
 }
 
 /// Copies a package to a node.
 ///
 /// The request returns when the node has fetched and verified all files.
 #[utoipa::path(post, path = "/icp/{name}/{version}/pull", tag = "packages", operation_id = "icp_pull",
-    params(UnitPath, ("node" = String, Query, description = "The node that fetches the package"),
+    params(PackagePath, ("node" = String, Query, description = "The node that fetches the package"),
         ("timeout_ms" = Option<u64>, Query, description = "The timeout in milliseconds. Defaults to 5 minutes")),
     responses((status = 200, description = "The node holds the package", body = Pulled),
         (status = 404, description = "The package or the node does not exist", body = ErrorResponse),
@@ -54,35 +54,35 @@ pub(crate) async fn pull(
     Path((name, version)): Path<(String, String)>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let unit = UnitId::new(&name, &version)?;
+    let package_id = PackageId::new(&name, &version)?;
     let query = parameters_of(&request, &["node", "timeout_ms"])?;
     let limit = timeout_of(&query)?.unwrap_or(DEPLOY_DEADLINE);
-    let view = app.fresh(Scope::nodes().and_key(&UnitKey::new(&unit))).await?;
+    let view = app.fresh(Scope::nodes().and_key(&PackageKey::new(&package_id))).await?;
     let Some(node) = query.non_empty("node") else {
-        let text = format!("node is required: name the node to pull {unit} to; {}", servers_line(&view)?);
+        let text = format!("node is required: name the node to pull {package_id} to; {}", nodes_line(&view)?);
         return Err(bad_request(text).into());
     };
-    let address = server_address(&view, node)?;
-    let path = format!("{}/pull?timeout_ms={}", path_of(&unit), limit.as_millis());
+    let address = node_address(&view, node)?;
+    let path = format!("{}/pull?timeout_ms={}", path_of(&package_id), limit.as_millis());
     let response = app.nodes.post(&address, &path, limit + NODE_ANSWER).await.map_err(|error| {
         let text = format!("node {node}: {error}; outcome unknown: check GET /nodes/{node}/icp");
         RestError::new(StatusCode::BAD_GATEWAY, text)
     })?;
-    tracing::info!(package = %unit, node, status = response.status.as_u16(), "package pull ended");
+    tracing::info!(package = %package_id, node, status = response.status.as_u16(), "package pull ended");
     Ok(respond::json(response.status, &response.body))
 }
 
 /// Returns the address of a live node.
-fn server_address(view: &View, name: &str) -> Result<String, ApiError> {
+fn node_address(view: &View, name: &str) -> Result<String, ApiError> {
     check_node(name)?;
     let Some(node) = view.get(&NodeKey { node: name.to_owned() })? else {
-        let text = format!("there is no live node {name}; {}", servers_line(view)?);
+        let text = format!("there is no live node {name}; {}", nodes_line(view)?);
         return Err(Rejection::not_found(text).into());
     };
     match node.value.node_address.clone() {
-        Some(address) if node.is_server() => Ok(address),
+        Some(address) if node.runs_jobs() => Ok(address),
         _ => {
-            let text = format!("{name} is not a node and holds no packages; {}", servers_line(view)?);
+            let text = format!("{name} is not a node and holds no packages; {}", nodes_line(view)?);
             Err(bad_request(text).into())
         }
     }
@@ -107,7 +107,7 @@ pub(crate) async fn on_node(
     let alive = view.get(&NodeKey { node: node.clone() })?;
     let (status, disk, disk_error) = match alive {
         None => ("OFFLINE", None, Some("the node is not alive".to_owned())),
-        Some(_) => match disk_of(&app, &server_address(&view, &node)?).await {
+        Some(_) => match disk_of(&app, &node_address(&view, &node)?).await {
             Ok(disk) => ("ALIVE", Some(disk), None),
             Err(reason) => ("UNREACHABLE", None, Some(reason)),
         },
@@ -123,7 +123,8 @@ pub(crate) async fn on_node(
     if app.audience.is_limited() {
         // The disk also has the packages that the view hides.
         packages.retain(|row| {
-            UnitId::new(&row.name, &row.version).is_ok_and(|unit| mod_revision(&view, &UnitKey { unit }) > 0)
+            PackageId::new(&row.name, &row.version)
+                .is_ok_and(|package_id| mod_revision(&view, &PackageKey { package: package_id }) > 0)
         });
     }
     for Listed { package, damage } in disk.into_iter().flatten() {
@@ -135,7 +136,7 @@ pub(crate) async fn on_node(
         }
     }
     if status == "OFFLINE" && packages.is_empty() {
-        let text = format!("there is no node {node}; {}", servers_line(&view)?);
+        let text = format!("there is no node {node}; {}", nodes_line(&view)?);
         return Err(Rejection::not_found(text).into());
     }
     Ok(respond::ok(&NodePackages { node, status: status.to_owned(), packages, disk_error }))

@@ -3,10 +3,10 @@
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use http::header;
-use records::UnitId;
+use records::PackageId;
 use rest_types::ErrorResponse;
 
-use crate::api::openapi::inputs::{Binary, UnitPath};
+use crate::api::openapi::inputs::{Binary, PackagePath};
 use crate::error::ApiError;
 use crate::params::{actor_of, parameters_of};
 use crate::services::download::file_of;
@@ -17,7 +17,7 @@ use crate::state::AppState;
 /// `GET /records?select=/icp/manifest/DIGEST`, with the `digest` of the package, lists its files and their hashes.
 /// Send `Range: bytes=N-` to resume an interrupted download.
 #[utoipa::path(get, path = "/icp/{name}/{version}/files/{digest}", tag = "packages", operation_id = "icp_file",
-    params(UnitPath, ("digest" = String, Path, description = "The file's BLAKE3 hash from the manifest"),
+    params(PackagePath, ("digest" = String, Path, description = "The file's BLAKE3 hash from the manifest"),
         ("op" = Option<String>, Query, description = "The package's operation id. With it, a REMOVING package is served too"),
         ("range" = Option<String>, Header, description = "`bytes=N-` starts the download at offset N")),
     responses((status = 200, description = "The file's content", content_type = "application/octet-stream", body = inline(Binary)),
@@ -32,7 +32,7 @@ pub(crate) async fn file(
     Path((name, version, digest)): Path<(String, String, String)>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let unit = UnitId::new(&name, &version)?;
+    let package = PackageId::new(&name, &version)?;
     let query = parameters_of(&request, &["op"])?;
     let range = request
         .headers()
@@ -40,5 +40,5 @@ pub(crate) async fn file(
         .map(|range| (header::RANGE, range.clone()))
         .into_iter()
         .collect();
-    file_of(&app, &actor_of(&request), &unit, query.get("op"), &digest, range).await
+    file_of(&app, &actor_of(&request), &package, query.get("op"), &digest, range).await
 }

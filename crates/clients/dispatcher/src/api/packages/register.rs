@@ -11,11 +11,11 @@ use client_runtime::node_api::{NodeError, NodeResponse, actor_query};
 use flink_api::respond;
 use records::keys::encode_value;
 use records::packages::is_coordinated;
-use records::{Scope, UnitId};
+use records::{PackageId, Scope};
 use rest_types::{ErrorResponse, Registered};
 use tokio::time::{Instant, sleep};
 
-use crate::api::openapi::inputs::UnitPath;
+use crate::api::openapi::inputs::PackagePath;
 use crate::api::packages::coordinator::unknown;
 use crate::error;
 use crate::error::{ApiError, bad_request};
@@ -37,7 +37,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 ///
 /// Each node hashes its files. The package becomes READY only if they are identical on all of the nodes.
 #[utoipa::path(post, path = "/icp/{name}/{version}/register", tag = "packages", operation_id = "icp_register",
-    params(UnitPath,
+    params(PackagePath,
         ("nodes" = Option<String>, Query, description = "The nodes that have the files: `all` live nodes (default), or comma-separated names"),
         ("from" = Option<String>, Query, description = "A directory under `icp.register-from` to copy the files from. Defaults to using the files in `<work-dir>/icp/NAME/VERSION` in place"),
         ("expect" = Option<String>, Query, description = "The manifest digest that the files must have"),
@@ -51,7 +51,7 @@ pub(crate) async fn register(
     request: Request,
 ) -> Result<Response, ApiError> {
     app.check_submit_enabled()?;
-    let unit = UnitId::new(&name, &version)?;
+    let package_id = PackageId::new(&name, &version)?;
     let query = parameters_of(&request, PARAMETERS)?;
     let mut passed = Vec::new();
     let mut within = DEPLOY_DEADLINE;
@@ -67,7 +67,7 @@ pub(crate) async fn register(
     let (start, mut left, mut lost) = (Instant::now(), within, Vec::new());
     loop {
         let query = format!("timeout_ms={}{passed}", left.as_millis());
-        let error = match send(&app, &unit, &query, left).await? {
+        let error = match send(&app, &package_id, &query, left).await? {
             (node, Ok(reply)) => {
                 let mut response = respond::json(reply.status, &reply.body);
                 for lost in lost {
@@ -79,7 +79,7 @@ pub(crate) async fn register(
                 return Ok(response);
             }
             (node, Err(error)) => {
-                tracing::warn!(package = %unit, node, %error, "lost the coordinator of a registration");
+                tracing::warn!(package = %package_id, node, %error, "lost the coordinator of a registration");
                 lost.push(node);
                 error
             }
@@ -87,12 +87,12 @@ pub(crate) async fn register(
         loop {
             left = within.saturating_sub(start.elapsed());
             if left.is_zero() || lost.len() > MAX_FAILOVERS {
-                return Err(unknown(&error, &unit).into());
+                return Err(unknown(&error, &package_id).into());
             }
             if app
-                .fresh(Scope::version(&unit))
+                .fresh(Scope::version(&package_id))
                 .await
-                .is_ok_and(|view| matches!(is_coordinated(&view, &unit), Ok(false)))
+                .is_ok_and(|view| matches!(is_coordinated(&view, &package_id), Ok(false)))
             {
                 break;
             }
@@ -104,14 +104,14 @@ pub(crate) async fn register(
 /// Sends the request to the first node that accepts a connection. Returns its name, and its response unless it was lost.
 async fn send(
     app: &AppState,
-    unit: &UnitId,
+    package: &PackageId,
     query: &str,
     within: Duration,
 ) -> Result<(String, Result<NodeResponse, NodeError>), ApiError> {
-    let mut last = error::no_server_node();
-    for (name, node) in app.live_servers().await? {
+    let mut last = error::no_live_node();
+    for (name, node) in app.live_nodes().await? {
         let Some(address) = node.value.node_address else { continue };
-        match app.nodes.post_register(&address, unit, query, within.saturating_add(ROLLBACK_TIME)).await {
+        match app.nodes.post_register(&address, package, query, within.saturating_add(ROLLBACK_TIME)).await {
             // The request was not sent, so it is safe to try the next node.
             Err(error @ NodeError::NotReached { .. }) => last = error.into(),
             outcome => return Ok((name, outcome)),

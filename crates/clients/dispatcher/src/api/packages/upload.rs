@@ -6,12 +6,12 @@ use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use flink_api::{RestError, respond};
 use http::StatusCode;
-use records::keys::{NodeKey, UnitKey, encode_segment, encode_value};
-use records::record::{Unit, UnitState};
-use records::{Scope, UnitId, nodes};
+use records::keys::{NodeKey, PackageKey, encode_segment, encode_value};
+use records::record::{Package, PackageState};
+use records::{PackageId, Scope, nodes};
 use rest_types::{ErrorResponse, Missing, Received};
 
-use crate::api::openapi::inputs::{Binary, UnitPath};
+use crate::api::openapi::inputs::{Binary, PackagePath};
 use crate::api::packages::coordinator::path_of;
 use crate::error::{ApiError, bad_request, unavailable};
 use crate::params::{number_of, parameters_of};
@@ -20,7 +20,7 @@ use crate::state::capacity::Caller;
 
 /// Lists the files that a create still needs.
 #[utoipa::path(get, path = "/icp/{name}/{version}/upload", tag = "packages", operation_id = "icp_upload",
-    params(UnitPath, ("op" = String, Query, description = "The operation id from the create's response")),
+    params(PackagePath, ("op" = String, Query, description = "The operation id from the create's response")),
     responses((status = 200, description = "The files that remain to be uploaded", body = Missing),
         (status = 404, description = "The operation is unknown or has ended; repeat the create with its request id to get the outcome", body = ErrorResponse),
         (status = 409, description = "The package is no longer being created", body = ErrorResponse),
@@ -30,10 +30,10 @@ pub(crate) async fn missing(
     Path((name, version)): Path<(String, String)>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let unit = UnitId::new(&name, &version)?;
+    let package = PackageId::new(&name, &version)?;
     let (op, _) = op_and_offset(&request, &["op"])?;
-    let address = coordinator_of(&app, &unit, &op).await?;
-    let path = format!("{}/upload?op={}", path_of(&unit), encode_value(&op));
+    let address = coordinator_of(&app, &package, &op).await?;
+    let path = format!("{}/upload?op={}", path_of(&package), encode_value(&op));
     Ok(app.nodes.pass_get(&address, &path).await.map_err(RestError::from)?)
 }
 
@@ -41,7 +41,7 @@ pub(crate) async fn missing(
 ///
 /// The body is the file's content from `offset` on. The node verifies the hash when the file is complete.
 #[utoipa::path(put, path = "/icp/{name}/{version}/files/{digest}", tag = "packages", operation_id = "icp_upload_file",
-    params(UnitPath, ("digest" = String, Path, description = "The file's BLAKE3 hash from the file list"),
+    params(PackagePath, ("digest" = String, Path, description = "The file's BLAKE3 hash from the file list"),
         ("op" = String, Query, description = "The operation id from the create's response"),
         ("offset" = Option<u64>, Query, description = "The offset of the body's first byte. It must equal `received`, and defaults to 0")),
     request_body(content = inline(Binary), content_type = "application/octet-stream"),
@@ -56,12 +56,12 @@ pub(crate) async fn put_file(
     request: Request,
 ) -> Result<Response, ApiError> {
     app.check_submit_enabled()?;
-    let unit = UnitId::new(&name, &version)?;
+    let package = PackageId::new(&name, &version)?;
     let (op, offset) = op_and_offset(&request, &["op", "offset"])?;
     let _permit = app.upload_permit(Caller::of(&request)).await?;
-    let address = coordinator_of(&app, &unit, &op).await?;
+    let address = coordinator_of(&app, &package, &op).await?;
     let (digest, op) = (encode_segment(&digest), encode_value(&op));
-    let path = format!("{}/files/{digest}?op={op}&offset={offset}", path_of(&unit));
+    let path = format!("{}/files/{digest}?op={op}&offset={offset}", path_of(&package));
     let response = app.nodes.put_body(&address, &path, request).await;
     // After a failure the node keeps the bytes that it received, so the client can resume.
     let response = response.map_err(RestError::from)?;
@@ -76,17 +76,17 @@ fn op_and_offset(request: &Request, known: &[&str]) -> Result<(String, u64), Api
 }
 
 /// Returns the address of the node that coordinates a create.
-async fn coordinator_of(app: &AppState, unit: &UnitId, op: &str) -> Result<String, ApiError> {
-    let view = app.fresh(Scope::operation(unit)).await?;
-    let found = view.get(&UnitKey::new(unit))?.filter(|found| found.op == op);
+async fn coordinator_of(app: &AppState, package: &PackageId, op: &str) -> Result<String, ApiError> {
+    let view = app.fresh(Scope::operation(package)).await?;
+    let found = view.get(&PackageKey::new(package))?.filter(|found| found.op == op);
     let Some(found) = found else {
         let text = format!(
-            "operation {op} of {unit} is unknown or has ended; repeat the create with its request id to get the outcome"
+            "operation {op} of {package} is unknown or has ended; repeat the create with its request id to get the outcome"
         );
         return Err(RestError::new(StatusCode::NOT_FOUND, text).into());
     };
-    if found.state != UnitState::Creating {
-        return Err(RestError::new(StatusCode::CONFLICT, not_creating_message(unit, &found)).into());
+    if found.state != PackageState::Creating {
+        return Err(RestError::new(StatusCode::CONFLICT, not_creating_message(package, &found)).into());
     }
     let node = view.get(&NodeKey::new(&found.coordinator.node))?;
     let address = node.and_then(|node| node.value.node_address);
@@ -95,7 +95,7 @@ async fn coordinator_of(app: &AppState, unit: &UnitId, op: &str) -> Result<Strin
         None => {
             let coordinator = &found.coordinator.node;
             let text = format!(
-                "lost node {coordinator}, which coordinates the create of {unit}; repeat the create with its \
+                "lost node {coordinator}, which coordinates the create of {package}; repeat the create with its \
                  request id to continue on another node"
             );
             Err(unavailable(text).into())
@@ -103,10 +103,10 @@ async fn coordinator_of(app: &AppState, unit: &UnitId, op: &str) -> Result<Strin
     }
 }
 
-fn not_creating_message(unit: &UnitId, found: &Unit) -> String {
+fn not_creating_message(package: &PackageId, found: &Package) -> String {
     match (found.state, &found.error) {
-        (UnitState::Ready, _) => format!("{unit} is READY and needs no more files"),
-        (_, Some(reason)) => format!("the create of {unit} was aborted: {reason}"),
-        (_, None) => format!("{unit} is no longer being created"),
+        (PackageState::Ready, _) => format!("{package} is READY and needs no more files"),
+        (_, Some(reason)) => format!("the create of {package} was aborted: {reason}"),
+        (_, None) => format!("{package} is no longer being created"),
     }
 }

@@ -52,7 +52,7 @@ pub(crate) fn routes(
         .with_state(app.clone())
         .merge(operations::routes(app.clone(), metrics, readiness))
         .layer(middleware::from_fn_with_state(gate, access::enforce))
-        .layer(middleware::from_fn(server_runtime::refused::read_rest))
+        .layer(middleware::from_fn(server_runtime::rejected_body::read_rest))
 }
 
 /// Returns Metastore's own routes. Each is built from its handler's annotation, so all are in the OpenAPI document.

@@ -114,7 +114,7 @@ pub(crate) fn service(app: AppState, gate: Option<Gate>) -> RestService {
         .layer(middleware::from_fn_with_state(app.clone(), only_status))
         .with_state(app.clone())
         .layer(middleware::from_fn_with_state(gate, access::enforce))
-        .layer(middleware::from_fn(server_runtime::refused::read_rest));
+        .layer(middleware::from_fn(server_runtime::rejected_body::read_rest));
     reverse_proxy::wrap(&app, RestService::new(router))
 }
 

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use flink_api::jar::Script;
 use records::deployments::run_fields;
-use records::keys::{JarKey, UnitKey};
+use records::keys::{JarKey, PackageKey};
 use records::ownership::Owned as _;
 use records::packages::is_content_named;
-use records::record::{Job, PackageRef, RunTemplate, Schedule, StatedRequest, Unit, UnitState};
+use records::record::{Job, Package, PackageRef, PackageState, RunTemplate, Schedule, StatedRequest};
 use records::schedules::{DueState, PLACEHOLDERS, check_name, due_time_of, run_at};
 use records::time::rfc3339;
 use records::{Rejection, View};
@@ -113,17 +113,17 @@ fn request_of(job: &Job) -> StatedRequest {
         restore_mode: spec.restore_mode,
         allow_non_restored_state: Some(spec.allow_non_restored_state),
         flink_configuration: Some(spec.configuration),
-        packages: Some(job.libraries().iter().map(|package| package.unit.to_string()).collect()),
+        packages: Some(job.libraries().iter().map(|package| package.id.to_string()).collect()),
         ..StatedRequest::default()
     }
 }
 
 /// Returns the package with this name and version, if the user can put it into a run.
-fn usable(context: &Context, view: &View, package: &PackageRef) -> Result<Option<Unit>, Rejection> {
-    let found = view.get(&UnitKey::new(&package.unit))?.map(|found| found.value);
+fn usable(context: &Context, view: &View, package: &PackageRef) -> Result<Option<Package>, Rejection> {
+    let found = view.get(&PackageKey::new(&package.id))?.map(|found| found.value);
     Ok(found.filter(|found| {
-        found.state == UnitState::Ready
-            && context.app.check_package_readable(&context.actor, &package.unit, found).is_ok()
+        found.state == PackageState::Ready
+            && context.app.check_package_readable(&context.actor, &package.id, found).is_ok()
     }))
 }
 
@@ -137,27 +137,28 @@ fn why_missing(
     job: &Job,
     package: &PackageRef,
 ) -> Result<Option<String>, Rejection> {
-    let unit = &package.unit;
+    let package_id = &package.id;
     let Some(found) = usable(context, view, package)? else {
-        return Ok(Some(if is_content_named(unit) {
+        return Ok(Some(if is_content_named(package_id) {
             format!(
-                "The local files {unit} were sent with the run, and are no longer stored. Create a package of them and name it \
+                "The local files {package_id} were sent with the run, and are no longer stored. Create a package of them and name it \
                  below, or use metactl run submit."
             )
         } else {
             format!(
-                "The package {unit} was removed, or you may not use it. Create it again, or name another version below."
+                "The package {package_id} was removed, or you may not use it. Create it again, or name another version below."
             )
         }));
     };
     let mut recorded = job.code().unwrap_or_default().packages.into_iter();
-    let digest =
-        recorded.find(|it| it.name == unit.name && it.version == unit.version).and_then(|it| it.digest);
+    let digest = recorded
+        .find(|it| it.name == package_id.name && it.version == package_id.version)
+        .and_then(|it| it.digest);
     Ok(match digest {
         _ if found.op == package.op => None,
         Some(digest) if found.manifest.as_ref() == Some(&digest) => None,
-        Some(_) => Some(format!("The package {unit} was created again with other files.")),
-        None => Some(format!("The package {unit} was created again, and may have other files.")),
+        Some(_) => Some(format!("The package {package_id} was created again with other files.")),
+        None => Some(format!("The package {package_id} was created again, and may have other files.")),
     })
 }
 
@@ -169,7 +170,7 @@ async fn jar_source(
 ) -> Result<JarSource, Rejection> {
     let Some(package) = job.spec.jar_package() else { return Ok(JarSource::Package) };
     let jars = view.all::<JarKey>()?;
-    if let Some((key, _)) = jars.iter().find(|(_, jar)| jar.unit == package.unit) {
+    if let Some((key, _)) = jars.iter().find(|(_, jar)| jar.package == package.id) {
         return Ok(JarSource::Uploaded(key.clone()));
     }
     let name = job.code().and_then(|code| code.jar?.name).unwrap_or_else(|| job.spec.name.clone());
@@ -215,11 +216,11 @@ fn compare(
         old.keys().chain(new.keys()).filter(|field| old.get(*field) != new.get(*field)).cloned().collect();
     // The fields have a package's version, which may have been removed, or created again.
     for package in &next.spec.class_path {
-        let ran = job.spec.class_path.iter().find(|ran| ran.unit == package.unit);
+        let ran = job.spec.class_path.iter().find(|ran| ran.id == package.id);
         let has_changed =
             ran.map(|ran| why_missing(context, view, job, ran)).transpose()?.flatten().is_some();
         if has_changed || !is_stored(context, view, package)? {
-            changed.insert(format!("package {}", package.unit));
+            changed.insert(format!("package {}", package.id));
         }
     }
     if let Some(jar) = next.spec.jar_package()

@@ -40,7 +40,7 @@ pub(in crate::console) fn cpus(used: u64, total: u64) -> Markup {
 
 /// Renders the buttons that cordon, drain and reopen a node, if the user may use them.
 pub(in crate::console) fn drain_button(context: &Context, node: &LiveNode) -> Markup {
-    if !node.record.is_server() || !context.has_role(UserRole::Admin) {
+    if !node.record.runs_jobs() || !context.has_role(UserRole::Admin) {
         return html! {};
     }
     let action = |route: &str| {

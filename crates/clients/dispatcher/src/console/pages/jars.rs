@@ -21,7 +21,7 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
     let paging = Paging::of(&context, "page", &jars);
     let sites = Sites::of(&view)?;
     let rows = html! {
-        @for (key, jar) in paging.rows { (row(&context, &key.jar, jar, sites.status(&view, &jar.unit).ok())) }
+        @for (key, jar) in paging.rows { (row(&context, &key.jar, jar, sites.status(&view, &jar.package).ok())) }
     };
     let content = html! {
         (package_parts::heading(&context))
@@ -50,7 +50,7 @@ fn row(context: &Context, id: &str, jar: &Jar, package: Option<PackageStatus>) -
     html! {
         tr id={ "jar-" (jar.op) } {
             td.name {
-                a href=(context.package_url("/ui/packages", &jar.unit)) { (jar.file_name) }
+                a href=(context.package_url("/ui/packages", &jar.package)) { (jar.file_name) }
                 small { (jar.entry_classes.join(", ")) }
             }
             td { (badge(package.as_ref().map_or("removed", |package| package.status))) }

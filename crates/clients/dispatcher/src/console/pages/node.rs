@@ -2,7 +2,7 @@
 
 use axum::extract::Path;
 use maud::{Markup, html};
-use records::keys::{CopyKey, JarKey, NodeSeenKey, UnitKey};
+use records::keys::{CopyKey, JarKey, NodeSeenKey, PackageKey};
 use records::names::check_node;
 use records::packages::Sites;
 use records::record::Node;
@@ -36,7 +36,7 @@ pub(in crate::console) async fn show(context: Context, Path(name): Path<String>)
                     (callout(Tone::of("degraded"), "The process reports a fault", html! { p { (name) " " (fault) } }))
                 }
                 (card("registration", "Process", html! {}, registration(node)))
-                @if node.record.is_server() {
+                @if node.record.runs_jobs() {
                     div #work .columns {
                         (card("jobs", "Active jobs", all_runs, jobs(&context, node)))
                         (card("packages", "Packages", html! {}, packages))
@@ -102,7 +102,7 @@ fn registration(node: &LiveNode) -> Markup {
             (fact("Started", utc(*started_at_ms)))
             @if let Some(url) = node.record.rest_url() { (fact("REST API", url)) }
             @if let Some(address) = node_address { (fact("Node API", address)) }
-            @if node.record.is_server() {
+            @if node.record.runs_jobs() {
                 (fact("Slots in use", node_parts::slots(node)))
                 @let offer = node.record.offer();
                 @if !offer.enforcement.memory.is_empty() {
@@ -136,18 +136,18 @@ fn jobs(context: &Context, node: &LiveNode) -> Markup {
 }
 
 fn packages(context: &Context, view: &View, node: &String) -> Result<Markup, Rejection> {
-    let mut held = view.keys::<UnitKey>()?;
-    held.retain(|key| matches!(view.created_at(&CopyKey::new(&key.unit, node)), Ok(Some(_))));
+    let mut held = view.keys::<PackageKey>()?;
+    held.retain(|key| matches!(view.created_at(&CopyKey::new(&key.package, node)), Ok(Some(_))));
     let (paging, jars) = (Paging::of(context, "packages", &held), view.all::<JarKey>()?);
     let sites = Sites::of(view)?;
     Ok(html! {
         @if held.is_empty() { (empty("This node holds no package.", "")) }
         ul.items {
             @for key in paging.rows {
-                @let package = sites.status(view, &key.unit)?;
-                @let jar = jars.iter().find(|(_, jar)| jar.unit == key.unit);
+                @let package = sites.status(view, &key.package)?;
+                @let jar = jars.iter().find(|(_, jar)| jar.package == key.package);
                 li {
-                    a href=(context.package_url("/ui/packages", &key.unit)) { @if let Some((_, jar)) = jar { (jar.file_name) } @else { (key.unit) } }
+                    a href=(context.package_url("/ui/packages", &key.package)) { @if let Some((_, jar)) = jar { (jar.file_name) } @else { (key.package) } }
                     span { @for copy in package.nodes.iter().filter(|copy| copy.node == *node) { (package_parts::copy(&package, copy)) } }
                 }
             }

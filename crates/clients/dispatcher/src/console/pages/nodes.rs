@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use maud::{Markup, html};
 use records::View;
-use records::keys::{CopyKey, UnitKey};
+use records::keys::{CopyKey, PackageKey};
 use records::nodes::{departed, departures_scope};
 use records::record::{NodeSeen, Role, UserRole};
 
@@ -23,12 +23,12 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
     let search = context.params.text("q").unwrap_or_default();
     let matches = |name: &str| name.to_lowercase().contains(&search.to_lowercase());
     live.retain(|node| matches(&node.name) || matches(address(node)));
-    live.sort_by_cached_key(|node| (!node.record.is_server(), Tone::of(node.state()) == Tone::Good));
+    live.sort_by_cached_key(|node| (!node.record.runs_jobs(), Tone::of(node.state()) == Tone::Good));
     left.retain(|(name, _)| matches(name));
     left.sort_by_key(|(_, seen)| (seen.stopped, Reverse(seen.left_at_ms)));
     let (live_page, left_page) = (Paging::of(&context, "page", &live), Paging::of(&context, "left", &left));
-    let units = packages.keys::<UnitKey>()?;
-    let rows = html! { @for node in live_page.rows { (row(&context, node, packages_on(&packages, &units, &node.name))) } };
+    let package_records = packages.keys::<PackageKey>()?;
+    let rows = html! { @for node in live_page.rows { (row(&context, node, packages_on(&packages, &package_records, &node.name))) } };
     let mut columns = vec![
         "Node",
         "State",
@@ -44,7 +44,7 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
     columns.extend(context.has_role(UserRole::Admin).then_some("~Actions"));
     let mut left_columns = vec!["Node", "State", "~Left", "~Version"];
     left_columns.extend(context.has_role(UserRole::Admin).then_some("Actions"));
-    let nodes = live.iter().filter(|node| node.record.is_server()).count();
+    let nodes = live.iter().filter(|node| node.record.runs_jobs()).count();
     let dispatchers = live.iter().filter(|node| node.record.is_dispatcher()).count();
     let content = html! {
         header.page-head { h1 { "Nodes" } }
@@ -78,21 +78,24 @@ fn address(node: &LiveNode) -> &str {
 }
 
 /// Counts the packages and JARs of which a node has a copy.
-fn packages_on(view: &View, units: &[UnitKey], node: &String) -> usize {
-    units.iter().filter(|key| matches!(view.created_at(&CopyKey::new(&key.unit, node)), Ok(Some(_)))).count()
+fn packages_on(view: &View, packages: &[PackageKey], node: &String) -> usize {
+    packages
+        .iter()
+        .filter(|key| matches!(view.created_at(&CopyKey::new(&key.package, node)), Ok(Some(_))))
+        .count()
 }
 
 fn row(context: &Context, node: &LiveNode, packages: usize) -> Markup {
-    let (is_server, capacity) = (node.record.is_server(), node.record.capacity());
+    let (runs_jobs, capacity) = (node.record.runs_jobs(), node.record.capacity());
     html! {
         tr id={ "node-" (node.name) } {
             td.name.nowrap { a href=(context.node_url(&node.name)) { (node.name) } small { (node_parts::roles(&node.record.roles)) } small { (address(node)) } }
             td { (badge(node.state())) }
-            td { @if is_server { (node_parts::slots(node)) } }
+            td { @if runs_jobs { (node_parts::slots(node)) } }
             td.wide { @if capacity.memory_bytes > 0 { (node_parts::memory(node.used.memory_bytes, capacity.memory_bytes)) } }
             td.wide { @if capacity.cpu_millis > 0 { (node_parts::cpus(node.used.cpu_millis, capacity.cpu_millis)) } }
-            td.wide { @if is_server { (node.jobs.len()) } }
-            td.wide { @if is_server { (packages) } }
+            td.wide { @if runs_jobs { (node.jobs.len()) } }
+            td.wide { @if runs_jobs { (packages) } }
             td.wide.nowrap { (node.record.version) }
             td.wide.nowrap { (ago(node.record.started_at_ms, context.now_ms)) }
             @if context.has_role(UserRole::Admin) { td.wide { (node_parts::drain_button(context, node)) } }

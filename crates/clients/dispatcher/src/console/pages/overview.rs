@@ -39,7 +39,7 @@ struct Load {
     blocked: Vec<(String, String)>,
     slots: u64,
     free_slots: u64,
-    servers: usize,
+    nodes: usize,
     dispatchers: usize,
 }
 
@@ -101,7 +101,7 @@ async fn work(context: &Context) -> Result<Markup, ApiError> {
             }))
             (tile("Free slots", context.url("/ui/nodes"), load.free_slots,
                 meter("Slots in use", used, load.slots, &format!("{} of {} used", number(used), number(load.slots)))))
-            (tile("Nodes", context.url("/ui/nodes"), load.servers as u64,
+            (tile("Nodes", context.url("/ui/nodes"), load.nodes as u64,
                 html! { "and " (count(load.dispatchers, "dispatcher")) }))
         }
         div #problems .columns {
@@ -181,7 +181,7 @@ async fn load(context: &Context) -> Result<Load, ApiError> {
             .filter(|node| !node.closed)
             .map(|node| node.free.max(0).unsigned_abs())
             .sum(),
-        servers: slots.len(),
+        nodes: slots.len(),
         dispatchers: nodes::live(live.view())?.iter().filter(|(_, node)| node.is_dispatcher()).count(),
     })
 }

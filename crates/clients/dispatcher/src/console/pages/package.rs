@@ -2,11 +2,11 @@
 
 use axum::extract::Path;
 use maud::{Markup, html};
-use records::keys::{ManifestKey, UnitKey, encode_value};
+use records::keys::{ManifestKey, PackageKey, encode_value};
 use records::ownership::Owned as _;
 use records::packages::{HolderKind, PackageHolder, PackageStatus, Refs, package_status, refs};
-use records::record::{Unit, UnitState, UserRole};
-use records::{Rejection, Scope, UnitId};
+use records::record::{Package, PackageState, UserRole};
+use records::{PackageId, Rejection, Scope};
 
 use super::PageResult;
 use crate::console::context::Context;
@@ -20,23 +20,23 @@ pub(in crate::console) async fn show(
     context: Context,
     Path((name, version)): Path<(String, String)>,
 ) -> PageResult {
-    let id = UnitId::new(&name, &version)?;
+    let id = PackageId::new(&name, &version)?;
     let view = context.app.packages_and_nodes(Freshness::Linearizable).await?;
     let missing = || Rejection::not_found(format!("there is no package {id}; it may have been removed"));
-    let unit = view.get(&UnitKey::new(&id))?.ok_or_else(missing)?.value;
+    let package_record = view.get(&PackageKey::new(&id))?.ok_or_else(missing)?.value;
     let (package, refs) = (package_status(&view, &id)?, refs(&view, &id)?);
-    let files = files(&context, &unit).await?;
+    let files = files(&context, &package_record).await?;
     let content = html! {
         header.page-head {
             div {
                 div.title { h1 { (id) } (badge(package.status)) }
                 p.muted {
-                    (count(usize::try_from(unit.files).unwrap_or(usize::MAX), "file")) " · " (bytes(unit.bytes))
-                    " · created " (ago(unit.created_at_ms, context.now_ms))
-                    @if let Some(user) = unit.created_by() { " by " (user) } @if let Some(team) = unit.team() { " for team " (team) }
+                    (count(usize::try_from(package_record.files).unwrap_or(usize::MAX), "file")) " · " (bytes(package_record.bytes))
+                    " · created " (ago(package_record.created_at_ms, context.now_ms))
+                    @if let Some(user) = package_record.created_by() { " by " (user) } @if let Some(team) = package_record.team() { " for team " (team) }
                 }
             }
-            @if context.may_change(unit.owned_by()) { (actions(&context, &id, &unit, &refs)) }
+            @if context.may_change(package_record.owned_by()) { (actions(&context, &id, &package_record, &refs)) }
         }
         (problem(&package))
         (card("copies", "Copies", package_parts::copies(&package), copies(&context, &package)))
@@ -68,7 +68,7 @@ fn problem(package: &PackageStatus) -> Markup {
     callout(Tone::of(package.status), title, html! { p { (text) } })
 }
 
-fn actions(context: &Context, id: &UnitId, unit: &Unit, refs: &Refs) -> Markup {
+fn actions(context: &Context, id: &PackageId, package: &Package, refs: &Refs) -> Markup {
     let url = context.package_url("/icp", id);
     let check = |label, repair: bool| Action {
         label,
@@ -81,7 +81,7 @@ fn actions(context: &Context, id: &UnitId, unit: &Unit, refs: &Refs) -> Markup {
     let remove = |label, mode: &str, confirm: &str| Action {
         label,
         method: "DELETE",
-        url: format!("{url}?mode={mode}&op={}", encode_value(&unit.op)),
+        url: format!("{url}?mode={mode}&op={}", encode_value(&package.op)),
         subject: id.to_string(),
         confirm: confirm.to_owned(),
         done: format!("The removal of {id} has started."),
@@ -97,14 +97,14 @@ fn actions(context: &Context, id: &UnitId, unit: &Unit, refs: &Refs) -> Markup {
     }
     html! {
         div.actions {
-            @if unit.state == UnitState::Ready {
+            @if package.state == PackageState::Ready {
                 (check("Check", false))
                 (check("Repair", true))
                 @if !is_held {
                     (remove("Remove", "safe", "No new run can use the package. It is deleted when the jobs that hold it have ended."))
                 }
             }
-            @if may_force && unit.state != UnitState::Purging {
+            @if may_force && package.state != PackageState::Purging {
                 (remove("Force remove", "force", &forced))
             }
         }
@@ -159,9 +159,9 @@ fn holders(context: &Context, refs: &Refs) -> Markup {
     }
 }
 
-async fn files(context: &Context, unit: &Unit) -> Result<Markup, ApiError> {
+async fn files(context: &Context, package: &Package) -> Result<Markup, ApiError> {
     let unknown = || empty("The list of files is not known yet.", "");
-    let Some(digest) = unit.manifest.clone() else { return Ok(unknown()) };
+    let Some(digest) = package.manifest.clone() else { return Ok(unknown()) };
     let view = context.app.fresh(Scope::default().and_manifest(&digest)).await?;
     let Some(manifest) = view.readable(&ManifestKey { digest })? else { return Ok(unknown()) };
     let paging = Paging::of(context, "files", &manifest.files);

@@ -1,11 +1,11 @@
 //! Renders the versions of all packages against the nodes that hold them.
 
 use maud::{Markup, html};
-use records::keys::UnitKey;
-use records::nodes::live_servers;
+use records::keys::PackageKey;
+use records::nodes::live_nodes;
 use records::packages::{PackageHolder, PackageStatus, Sites};
-use records::record::UnitOrigin;
-use records::{Rejection, UnitId};
+use records::record::PackageOrigin;
+use records::{PackageId, Rejection};
 
 use super::PageResult;
 use crate::console::context::Context;
@@ -19,16 +19,16 @@ const MAX_COLUMNS: usize = 8;
 pub(in crate::console) async fn show(context: Context) -> PageResult {
     let view = context.app.packages_and_nodes(Freshness::Linearizable).await?;
     let search = context.params.text("q").unwrap_or_default();
-    let mut units = view.all::<UnitKey>()?;
-    units.retain(|(key, unit)| {
-        matches!(unit.origin, UnitOrigin::Icp | UnitOrigin::Register)
-            && key.unit.to_string().to_lowercase().contains(&search.to_lowercase())
+    let mut package_records = view.all::<PackageKey>()?;
+    package_records.retain(|(key, package)| {
+        matches!(package.origin, PackageOrigin::Icp | PackageOrigin::Register)
+            && key.package.to_string().to_lowercase().contains(&search.to_lowercase())
     });
-    units.sort_by(|(a, of_a), (b, of_b)| {
-        (&a.unit.name, of_b.created_at_ms).cmp(&(&b.unit.name, of_a.created_at_ms))
+    package_records.sort_by(|(a, of_a), (b, of_b)| {
+        (&a.package.name, of_b.created_at_ms).cmp(&(&b.package.name, of_a.created_at_ms))
     });
-    let paging = Paging::of(&context, "page", &units);
-    let mut nodes: Vec<String> = live_servers(&view)?.into_iter().map(|(of, _)| of.node).collect();
+    let paging = Paging::of(&context, "page", &package_records);
+    let mut nodes: Vec<String> = live_nodes(&view)?.into_iter().map(|(of, _)| of.node).collect();
     if nodes.len() > MAX_COLUMNS {
         nodes.clear();
     }
@@ -40,7 +40,7 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
     let rows = paging
         .rows
         .iter()
-        .map(|(key, _)| Ok(row(&context, &key.unit, &sites.status(&view, &key.unit)?, &nodes)));
+        .map(|(key, _)| Ok(row(&context, &key.package, &sites.status(&view, &key.package)?, &nodes)));
     let rows = rows.collect::<Result<Vec<Markup>, Rejection>>()?;
     let content = html! {
         (package_parts::heading(&context))
@@ -63,10 +63,10 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
     Ok(Page::new(Section::Packages, "Packages", content).render(&context))
 }
 
-fn row(context: &Context, unit: &UnitId, package: &PackageStatus, nodes: &[String]) -> Markup {
+fn row(context: &Context, package_id: &PackageId, package: &PackageStatus, nodes: &[String]) -> Markup {
     html! {
         tr id={ "package-" (package.op) } {
-            td.name { a href=(context.package_url("/ui/packages", unit)) { (unit) } }
+            td.name { a href=(context.package_url("/ui/packages", package_id)) { (package_id) } }
             td { (badge(package.status)) }
             td.wide.nowrap { (bytes(package.bytes)) }
             td { (package_parts::copies(package)) }

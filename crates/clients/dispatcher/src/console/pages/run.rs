@@ -254,7 +254,8 @@ fn events(run: &RunDetails) -> Markup {
 
 fn request(context: &Context, id: &JobId, job: &Job) -> Markup {
     let (spec, shows_inputs) = (&job.spec, context.may_see_inputs(job.owned_by()));
-    let package = |unit| html! { a href=(context.package_url("/ui/packages", unit)) { (unit) } " " };
+    let package =
+        |package_id| html! { a href=(context.package_url("/ui/packages", package_id)) { (package_id) } " " };
     html! {
         dl.facts {
             (fact("Job id", html! { code { (id) } }))
@@ -294,7 +295,7 @@ fn request(context: &Context, id: &JobId, job: &Job) -> Markup {
             }
             @if spec.engine.is_process() { (fact("Restart strategy", spec.restart.as_str())) }
             @for (name, packages) in [("Packages", job.libraries()), ("Files", job.file_packages())] {
-                @if !packages.is_empty() { (fact(name, html! { @for it in packages { (package(&it.unit)) } })) }
+                @if !packages.is_empty() { (fact(name, html! { @for it in packages { (package(&it.id)) } })) }
             }
             @if !job.labels().is_empty() { (fact("Labels", labels(context, &job.labels()))) }
             @if let Some(path) = spec.savepoint_path.as_ref().filter(|_| shows_inputs) { (fact("Savepoint", path)) }

@@ -22,7 +22,7 @@ const STATES: [&str; 7] =
 pub(in crate::console) async fn show(context: Context) -> PageResult {
     // A mistyped filter must leave the form in place, so that the user can correct it.
     let list = match list(&context).await {
-        Err(ApiError::Refused(rejection)) => html! { p.problem role="alert" { (rejection.text) } },
+        Err(ApiError::Rejected(rejection)) => html! { p.problem role="alert" { (rejection.text) } },
         list => list?,
     };
     let content = html! {

@@ -9,9 +9,9 @@ use flink_api::RestError;
 use http::StatusCode;
 use kv_client::Stored;
 use maud::{Markup, html};
-use records::keys::{JarKey, UnitKey};
+use records::keys::{JarKey, PackageKey};
 use records::ownership::Owned as _;
-use records::record::{Jar, Mode, PackageRef, RunOptions, StatedRequest, UnitOrigin, UnitState};
+use records::record::{Jar, Mode, PackageOrigin, PackageRef, PackageState, RunOptions, StatedRequest};
 use records::{Rejection, View};
 use serde_json::{Value, json};
 
@@ -41,7 +41,7 @@ struct Draft {
 
 impl Draft {
     fn of(repeat: Repeat) -> Self {
-        let versions = |packages: &[PackageRef]| packages.iter().map(|it| it.unit.to_string()).collect();
+        let versions = |packages: &[PackageRef]| packages.iter().map(|it| it.id.to_string()).collect();
         let (mut stated, mut options) = (repeat.stated.clone(), repeat.job.options());
         stated.jar_id = if let JarSource::Uploaded(key) = &repeat.jar { Some(key.jar.clone()) } else { None };
         stated.packages = Some(versions(repeat.job.libraries()));
@@ -54,7 +54,7 @@ impl Draft {
         let repeat = self.source.as_ref()?;
         match &repeat.jar {
             JarSource::Attached { name, digest } => {
-                let package = context.package_url("/icp", &repeat.job.spec.program.unit);
+                let package = context.package_url("/icp", &repeat.job.spec.program.id);
                 Some(json!({ "name": name, "url": format!("{package}/files/{digest}") }))
             }
             JarSource::Script { name, text } => Some(json!({ "name": name, "text": text })),
@@ -66,8 +66,8 @@ impl Draft {
     fn team(&self, context: &Context, view: &View, jar: Option<&Jar>) -> Result<Option<String>, Rejection> {
         let of_jar = jar.and_then(Jar::team);
         let Some(Repeat { job: source, .. }) = &self.source else { return Ok(of_jar.map(str::to_owned)) };
-        let mut packages = view.all::<UnitKey>()?;
-        packages.retain(|(key, _)| source.libraries().iter().any(|library| library.unit == key.unit));
+        let mut packages = view.all::<PackageKey>()?;
+        packages.retain(|(key, _)| source.libraries().iter().any(|library| library.id == key.package));
         let mut of_code = of_jar.into_iter().chain(packages.iter().filter_map(|(_, package)| package.team()));
         let teams = context.app.cached_teams().unwrap_or_default();
         let private = of_code.find(|name| teams.get(name).is_some_and(|team| team.private));
@@ -182,14 +182,15 @@ fn jar_fields(
 
 /// Renders the list of packages that a form suggests, newest first.
 pub(super) fn package_names(view: &View) -> Result<Markup, Rejection> {
-    let mut units = view.all::<UnitKey>()?;
-    units.retain(|(_, unit)| {
-        unit.state == UnitState::Ready && matches!(unit.origin, UnitOrigin::Icp | UnitOrigin::Register)
+    let mut packages = view.all::<PackageKey>()?;
+    packages.retain(|(_, package_record)| {
+        package_record.state == PackageState::Ready
+            && matches!(package_record.origin, PackageOrigin::Icp | PackageOrigin::Register)
     });
-    units.sort_by_key(|(_, unit)| Reverse(unit.created_at_ms));
-    units.truncate(MAX_CHOICES);
+    packages.sort_by_key(|(_, package_record)| Reverse(package_record.created_at_ms));
+    packages.truncate(MAX_CHOICES);
     Ok(html! {
-        datalist #package-names { @for (key, package) in units { option value=(key.unit) data-team=[package.team()] {} } }
+        datalist #package-names { @for (key, package) in packages { option value=(key.package) data-team=[package.team()] {} } }
     })
 }
 

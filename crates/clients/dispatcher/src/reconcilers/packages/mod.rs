@@ -15,14 +15,14 @@ use std::time::Duration;
 use client_runtime::reconciler::{Reconciler, skip_unreadable};
 use kv_client::TypedKey;
 use kv_types::Revision;
-use records::keys::{CopyKey, JarKey, ManifestKey, NodeDrainKey, NodeKey, PinKey, UnitKey, UseKey, below};
+use records::keys::{CopyKey, JarKey, ManifestKey, NodeDrainKey, NodeKey, PackageKey, PinKey, UseKey, below};
 use records::packages::{
-    JAR_UNIT_PREFIX, assign_copies, collect_manifest, coordinator_lost, dead_copy, drop_notices, finish,
+    JAR_PACKAGE_PREFIX, assign_copies, collect_manifest, coordinator_lost, dead_copy, drop_notices, finish,
     held_by, is_content_named, manifest_scope, notices_scope, sweep_orphan_jar, sweep_private,
     unreferenced_manifests,
 };
-use records::record::{Unit, UnitOrigin, UnitState};
-use records::{Changes, Class, Failure, Parsed, Plan, Rejection, Scope, UnitId, View, nodes};
+use records::record::{Package, PackageOrigin, PackageState};
+use records::{Changes, Class, Failure, PackageId, Parsed, Plan, Rejection, Scope, View, nodes};
 use server_runtime::RoundReport;
 use tokio::time::Instant;
 
@@ -35,7 +35,7 @@ use crate::state::AppState;
 /// Cleans up package records after their grace period, and completes removals.
 pub(crate) struct PackageReconciler {
     app: AppState,
-    units: Parsed<UnitKey>,
+    packages: Parsed<PackageKey>,
     copies: Parsed<CopyKey>,
     nodes: Changes<NodeKey>,
     drains: Changes<NodeDrainKey>,
@@ -56,11 +56,11 @@ pub(crate) struct PackageReconciler {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 enum Cleanup {
     /// A create whose coordinator's incarnation is no longer registered.
-    Create { unit: UnitId, op: String, incarnation: Revision },
+    Create { package: PackageId, op: String, incarnation: Revision },
     /// The record of a copy on a node that is down.
-    Row { unit: UnitId, node: String, incarnation: Revision },
+    Row { package: PackageId, node: String, incarnation: Revision },
     /// A package that nothing refers to. A submission that reuses a local file advances its time.
-    Unreferenced { unit: UnitId, op: String, created_at_ms: u64 },
+    Unreferenced { package: PackageId, op: String, created_at_ms: u64 },
     /// A manifest that no package refers to.
     Manifest { digest: String },
 }
@@ -79,10 +79,10 @@ impl Cleanup {
     /// Reports the affected record as skipped after the cleanup failed.
     fn skip(&self, report: &mut RoundReport, error: ApiError) -> Result<(), ApiError> {
         match self {
-            Self::Create { unit, .. } | Self::Unreferenced { unit, .. } => {
-                skip_record(report, &UnitKey::new(unit), error)
+            Self::Create { package, .. } | Self::Unreferenced { package, .. } => {
+                skip_record(report, &PackageKey::new(package), error)
             }
-            Self::Row { unit, node, .. } => skip_record(report, &CopyKey::new(unit, node), error),
+            Self::Row { package, node, .. } => skip_record(report, &CopyKey::new(package, node), error),
             Self::Manifest { digest } => skip_record(report, &ManifestKey { digest: digest.clone() }, error),
         }
     }
@@ -93,7 +93,7 @@ impl PackageReconciler {
     pub(crate) fn new(app: AppState) -> Self {
         Self {
             app,
-            units: Parsed::default(),
+            packages: Parsed::default(),
             copies: Parsed::default(),
             nodes: Changes::default(),
             drains: Changes::default(),
@@ -111,10 +111,10 @@ impl PackageReconciler {
     /// Applies the changes since the last view, and returns true if they can affect a package. New pins and uses do not
     /// count, because only their removal enables a cleanup.
     fn apply_changes(&mut self, view: &View) -> bool {
-        let (units, copies) = (self.units.update(view), self.copies.update(view));
+        let (packages, copies) = (self.packages.update(view), self.copies.update(view));
         let nodes = self.nodes.keys_since(view);
-        units.iter().for_each(|key| self.replacements.note_package(&key.unit));
-        copies.iter().for_each(|key| self.replacements.note_copy(key, &self.units, &self.copies));
+        packages.iter().for_each(|key| self.replacements.note_package(&key.package));
+        copies.iter().for_each(|key| self.replacements.note_copy(key, &self.packages, &self.copies));
         let drains = self.drains.keys_since(view);
         if !nodes.is_empty() || !drains.is_empty() {
             self.replacements.note_nodes();
@@ -122,33 +122,34 @@ impl PackageReconciler {
         self.has_departures |= nodes.iter().any(|(_, is_there)| !is_there);
         let jars = !self.jars.keys_since(view).is_empty();
         let pins = self.pins.keys_since(view);
-        for (pin, _) in pins.iter().filter(|(pin, is_there)| *is_there && is_content_named(&pin.unit)) {
-            self.pinned_files.extend(self.units.get(&UnitKey::new(&pin.unit)).map(|found| found.op.clone()));
+        for (pin, _) in pins.iter().filter(|(pin, is_there)| *is_there && is_content_named(&pin.package)) {
+            self.pinned_files
+                .extend(self.packages.get(&PackageKey::new(&pin.package)).map(|found| found.op.clone()));
         }
         let unpinned = pins.iter().any(|(_, is_there)| !is_there);
         let unused = self.uses.keys_since(view).iter().any(|(_, is_there)| !is_there);
-        !units.is_empty() || !copies.is_empty() || !nodes.is_empty() || jars || unpinned || unused
+        !packages.is_empty() || !copies.is_empty() || !nodes.is_empty() || jars || unpinned || unused
     }
 
     /// Lists the cleanups whose condition currently holds.
     fn waiting(&self, view: &View) -> Result<Vec<Cleanup>, Rejection> {
         let mut cleanup = Vec::new();
-        for (UnitKey { unit }, found) in self.units.iter() {
-            let (unit, op) = (unit.clone(), found.op.clone());
-            if found.state == UnitState::Creating && !nodes::is_alive(view, &found.coordinator)? {
-                cleanup.push(Cleanup::Create { unit, op, incarnation: found.coordinator.incarnation });
-            } else if found.state == UnitState::Ready && is_unreferenced(view, &unit, found)? {
-                cleanup.push(Cleanup::Unreferenced { unit, op, created_at_ms: found.created_at_ms });
+        for (PackageKey { package }, found) in self.packages.iter() {
+            let (package, op) = (package.clone(), found.op.clone());
+            if found.state == PackageState::Creating && !nodes::is_alive(view, &found.coordinator)? {
+                cleanup.push(Cleanup::Create { package, op, incarnation: found.coordinator.incarnation });
+            } else if found.state == PackageState::Ready && is_unreferenced(view, &package, found)? {
+                cleanup.push(Cleanup::Unreferenced { package, op, created_at_ms: found.created_at_ms });
             }
         }
         let registered: HashSet<String> = view.keys::<NodeKey>()?.into_iter().map(|key| key.node).collect();
-        for (CopyKey { unit, node }, copy) in self.copies.iter() {
+        for (CopyKey { package, node }, copy) in self.copies.iter() {
             if !registered.contains(node) {
-                let (unit, node) = (unit.clone(), node.clone());
-                cleanup.push(Cleanup::Row { unit, node, incarnation: copy.incarnation });
+                let (package, node) = (package.clone(), node.clone());
+                cleanup.push(Cleanup::Row { package, node, incarnation: copy.incarnation });
             }
         }
-        let named = self.units.iter().filter_map(|(_, unit)| unit.manifest.as_deref()).collect();
+        let named = self.packages.iter().filter_map(|(_, package)| package.manifest.as_deref()).collect();
         cleanup.extend(
             unreferenced_manifests(view, &named)?.into_iter().map(|digest| Cleanup::Manifest { digest }),
         );
@@ -160,12 +161,14 @@ impl PackageReconciler {
         let now = Instant::now();
         let current: HashSet<&Cleanup> = waiting.iter().collect();
         self.seen.retain(|cleanup, _| current.contains(cleanup));
-        let existing: HashSet<&String> = self.units.iter().map(|(_, found)| &found.op).collect();
+        let existing: HashSet<&String> = self.packages.iter().map(|(_, found)| &found.op).collect();
         self.pinned_files.retain(|op| existing.contains(op));
         let mut expired = Vec::new();
         for cleanup in waiting {
             let grace = match &cleanup {
-                Cleanup::Unreferenced { unit, .. } if self.may_await_its_job(unit) => file_grace(icp_grace),
+                Cleanup::Unreferenced { package, .. } if self.may_await_its_job(package) => {
+                    file_grace(icp_grace)
+                }
                 _ => icp_grace,
             };
             let since = *self.seen.entry(cleanup.clone()).or_insert(now);
@@ -179,35 +182,38 @@ impl PackageReconciler {
     /// Returns true for a local file on which a submission may be relying while it uploads its other files and its JAR. A
     /// file that was sent once and then pinned has served its submission. A pipeline may send such a file for every run,
     /// and they would fill the disks.
-    fn may_await_its_job(&self, unit: &UnitId) -> bool {
-        let found = self.units.get(&UnitKey::new(unit)).filter(|_| is_content_named(unit));
+    fn may_await_its_job(&self, package: &PackageId) -> bool {
+        let found = self.packages.get(&PackageKey::new(package)).filter(|_| is_content_named(package));
         found.is_some_and(|found| found.is_reused() || !self.pinned_files.contains(&found.op))
     }
 
     /// Returns true for a dead node's copy of an aborted create. Nothing can use that copy, and its record keeps the name
     /// reserved, so it gets no grace period.
     fn blocks_a_rollback(&self, cleanup: &Cleanup) -> bool {
-        matches!(cleanup, Cleanup::Row { unit, .. } if self.units.get(&UnitKey::new(unit)).is_some_and(|found| found.aborted))
+        matches!(cleanup, Cleanup::Row { package, .. } if self.packages.get(&PackageKey::new(package)).is_some_and(|found| found.aborted))
     }
 
     async fn clean_up(&self, cleanup: &Cleanup, report: &mut RoundReport) -> Result<(), ApiError> {
         let wrote = match cleanup {
-            Cleanup::Create { unit, op, .. } => {
-                let scope = self.with_request(unit).await?;
-                self.commit_plan(&scope, |view| coordinator_lost(view, unit, op)).await?
+            Cleanup::Create { package, op, .. } => {
+                let scope = self.with_request(package).await?;
+                self.commit_plan(&scope, |view| coordinator_lost(view, package, op)).await?
             }
-            Cleanup::Row { unit, node, .. } => {
-                self.commit_plan(&Scope::copy_on(unit, node, None), |view| dead_copy(view, unit, node))
+            Cleanup::Row { package, node, .. } => {
+                self.commit_plan(&Scope::copy_on(package, node, None), |view| dead_copy(view, package, node))
                     .await?
             }
-            Cleanup::Unreferenced { unit, created_at_ms, .. } => {
-                let is_jar = unit.name.starts_with(JAR_UNIT_PREFIX);
-                let scope =
-                    if is_jar { Scope::version(unit).and_all::<JarKey>() } else { Scope::version(unit) };
-                self.commit_plan(&scope, |view| match view.get(&UnitKey::new(unit))? {
+            Cleanup::Unreferenced { package, created_at_ms, .. } => {
+                let is_jar = package.name.starts_with(JAR_PACKAGE_PREFIX);
+                let scope = if is_jar {
+                    Scope::version(package).and_all::<JarKey>()
+                } else {
+                    Scope::version(package)
+                };
+                self.commit_plan(&scope, |view| match view.get(&PackageKey::new(package))? {
                     Some(found) if found.created_at_ms != *created_at_ms => Ok(Plan::already(())),
-                    Some(found) if found.origin == UnitOrigin::Private => sweep_private(view, unit),
-                    _ => sweep_orphan_jar(view, unit),
+                    Some(found) if found.origin == PackageOrigin::Private => sweep_private(view, package),
+                    _ => sweep_orphan_jar(view, package),
                 })
                 .await?
             }
@@ -224,10 +230,10 @@ impl PackageReconciler {
         Ok(())
     }
 
-    async fn with_request(&self, unit: &UnitId) -> Result<Scope, ApiError> {
-        let view = self.app.fresh(Scope::version(unit)).await?;
-        let request = view.get(&UnitKey::new(unit))?.and_then(|found| found.value.request);
-        let scope = Scope::version(unit);
+    async fn with_request(&self, package: &PackageId) -> Result<Scope, ApiError> {
+        let view = self.app.fresh(Scope::version(package)).await?;
+        let request = view.get(&PackageKey::new(package))?.and_then(|found| found.value.request);
+        let scope = Scope::version(package);
         Ok(match request {
             Some(request) => scope.and_request(&request),
             None => scope,
@@ -243,12 +249,12 @@ impl PackageReconciler {
     ) -> Result<bool, ApiError> {
         match self.app.commit_plan(scope, planner).await {
             Ok(done) => Ok(done.wrote),
-            Err(Failure::Refused(rejection))
+            Err(Failure::Rejected(rejection))
                 if matches!(rejection.class, Class::Unreadable | Class::Internal) =>
             {
                 Err(rejection.into())
             }
-            Err(failure @ (Failure::Refused(_) | Failure::Contended)) => {
+            Err(failure @ (Failure::Rejected(_) | Failure::Contended)) => {
                 tracing::debug!(%failure, "skipped a package cleanup; the records have changed");
                 Ok(false)
             }
@@ -257,30 +263,30 @@ impl PackageReconciler {
     }
 
     async fn replace_copies(&mut self, view: &View, report: &mut RoundReport) -> Result<(), ApiError> {
-        for (unit, has_new_source) in self.replacements.due(view, &self.units, &self.copies)? {
+        for (package, has_new_source) in self.replacements.due(view, &self.packages, &self.copies)? {
             match self
-                .commit_plan(&Scope::version(&unit), |view| assign_copies(view, &unit, has_new_source))
+                .commit_plan(&Scope::version(&package), |view| assign_copies(view, &package, has_new_source))
                 .await
             {
                 Ok(wrote) => report.add("copies-assigned", u64::from(wrote)),
-                Err(error) => skip_record(report, &UnitKey::new(&unit), error)?,
+                Err(error) => skip_record(report, &PackageKey::new(&package), error)?,
             }
-            self.replacements.settle(&unit);
+            self.replacements.settle(&package);
         }
         Ok(())
     }
 
     async fn finish_removals(&self, view: &View, report: &mut RoundReport) -> Result<(), ApiError> {
-        for (key, found) in self.units.iter() {
-            if found.state < UnitState::Removing || is_held(view, &key.unit)? {
+        for (key, found) in self.packages.iter() {
+            if found.state < PackageState::Removing || is_held(view, &key.package)? {
                 continue;
             }
-            let scope = Scope::package(&key.unit);
+            let scope = Scope::package(&key.package);
             let scope = match &found.manifest {
                 Some(digest) => scope.and_manifest(digest),
                 None => scope,
             };
-            match self.commit_plan(&scope, |view| finish(view, &key.unit, &found.op)).await {
+            match self.commit_plan(&scope, |view| finish(view, &key.package, &found.op)).await {
                 Ok(wrote) => report.add("removals-finished", u64::from(wrote)),
                 Err(error) => skip_record(report, key, error)?,
             }
@@ -290,9 +296,9 @@ impl PackageReconciler {
 }
 
 /// Returns true if the package still has a copy, a pin or a use.
-fn is_held(view: &View, unit: &UnitId) -> Result<bool, Rejection> {
+fn is_held(view: &View, package: &PackageId) -> Result<bool, Rejection> {
     for prefix in [CopyKey::PREFIX, PinKey::PREFIX, UseKey::PREFIX] {
-        if view.has_any(&below(prefix, unit))? {
+        if view.has_any(&below(prefix, package))? {
             return Ok(true);
         }
     }
@@ -301,16 +307,17 @@ fn is_held(view: &View, unit: &UnitId) -> Result<bool, Rejection> {
 
 /// Returns true for a private package that no job pins, and for an uploaded JAR that no JAR id, schedule or deployment
 /// refers to.
-fn is_unreferenced(view: &View, unit: &UnitId, found: &Unit) -> Result<bool, Rejection> {
+fn is_unreferenced(view: &View, package: &PackageId, found: &Package) -> Result<bool, Rejection> {
     match found.origin {
-        UnitOrigin::Private => Ok(!view.has_any(&below(PinKey::PREFIX, unit))?),
-        UnitOrigin::Jar => match unit.name.strip_prefix(JAR_UNIT_PREFIX) {
-            Some(uuid) => {
-                Ok(view.count(&format!("{}{uuid}_", JarKey::PREFIX))? == 0 && held_by(view, unit)?.is_empty())
+        PackageOrigin::Private => Ok(!view.has_any(&below(PinKey::PREFIX, package))?),
+        PackageOrigin::Jar => {
+            match package.name.strip_prefix(JAR_PACKAGE_PREFIX) {
+                Some(uuid) => Ok(view.count(&format!("{}{uuid}_", JarKey::PREFIX))? == 0
+                    && held_by(view, package)?.is_empty()),
+                None => Ok(false),
             }
-            None => Ok(false),
-        },
-        UnitOrigin::Icp | UnitOrigin::Register => Ok(false),
+        }
+        PackageOrigin::Icp | PackageOrigin::Register => Ok(false),
     }
 }
 
@@ -326,7 +333,7 @@ impl Reconciler for PackageReconciler {
             return Ok(());
         }
         self.scanned_at = None;
-        skip_unreadable(report, &self.units);
+        skip_unreadable(report, &self.packages);
         skip_unreadable(report, &self.copies);
         self.finish_removals(view, report).await?;
         let grace = self.app.settings.get(&*self.app.kv, "icp.grace", self.app.options.icp_grace).await?;

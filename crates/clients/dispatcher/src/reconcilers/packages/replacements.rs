@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use records::keys::{CopyKey, UnitKey};
+use records::keys::{CopyKey, PackageKey};
 use records::packages::Sites;
 use records::record::CopyState;
-use records::{Parsed, Rejection, UnitId, View};
+use records::{PackageId, Parsed, Rejection, View};
 use tokio::time::Instant;
 
 use crate::limits::RECONCILE_EVERY;
@@ -20,11 +20,11 @@ pub(super) struct Replacements {
     sites: Option<Sites>,
     /// When all packages are examined next. The delay merges the changes of many nodes.
     all_due_at: Option<Instant>,
-    changed: BTreeSet<UnitId>,
+    changed: BTreeSet<PackageId>,
     /// The digests of the packages of which a node has newly reported an intact copy.
     offered: BTreeSet<String>,
     /// The packages that need a write, each with true if it has a new source.
-    due: BTreeMap<UnitId, bool>,
+    due: BTreeMap<PackageId, bool>,
 }
 
 impl Replacements {
@@ -33,14 +33,21 @@ impl Replacements {
         self.all_due_at.get_or_insert_with(|| Instant::now() + RECONCILE_EVERY);
     }
 
-    pub(crate) fn note_package(&mut self, unit: &UnitId) {
-        self.changed.insert(unit.clone());
+    pub(crate) fn note_package(&mut self, package: &PackageId) {
+        self.changed.insert(package.clone());
     }
 
-    pub(crate) fn note_copy(&mut self, key: &CopyKey, units: &Parsed<UnitKey>, copies: &Parsed<CopyKey>) {
-        self.note_package(&key.unit);
+    pub(crate) fn note_copy(
+        &mut self,
+        key: &CopyKey,
+        packages: &Parsed<PackageKey>,
+        copies: &Parsed<CopyKey>,
+    ) {
+        self.note_package(&key.package);
         if copies.get(key).is_some_and(|copy| copy.state == CopyState::Present) {
-            self.offered.extend(units.get(&UnitKey::new(&key.unit)).and_then(|found| found.manifest.clone()));
+            self.offered.extend(
+                packages.get(&PackageKey::new(&key.package)).and_then(|found| found.manifest.clone()),
+            );
         }
     }
 
@@ -48,35 +55,36 @@ impl Replacements {
     pub(crate) fn due(
         &mut self,
         view: &View,
-        units: &Parsed<UnitKey>,
+        packages: &Parsed<PackageKey>,
         copies: &Parsed<CopyKey>,
-    ) -> Result<BTreeMap<UnitId, bool>, Rejection> {
+    ) -> Result<BTreeMap<PackageId, bool>, Rejection> {
         if self.all_due_at.take_if(|at| *at <= Instant::now()).is_some() {
-            self.changed.extend(units.iter().map(|(key, _)| key.unit.clone()));
+            self.changed.extend(packages.iter().map(|(key, _)| key.package.clone()));
         }
-        while let Some(unit) = self.changed.pop_first() {
-            let Some(found) = units.get(&UnitKey::new(&unit)) else { continue };
+        while let Some(package) = self.changed.pop_first() {
+            let Some(found) = packages.get(&PackageKey::new(&package)) else { continue };
             let sites = match &self.sites {
                 Some(sites) => sites,
                 None => self.sites.insert(Sites::of(view)?),
             };
-            if !sites.substitutes(view, &unit, found)?.is_empty() {
-                self.due.entry(unit).or_default();
+            if !sites.substitutes(view, &package, found)?.is_empty() {
+                self.due.entry(package).or_default();
             }
         }
         let offered = std::mem::take(&mut self.offered);
         if !offered.is_empty() {
             for (key, _) in copies.iter().filter(|(_, copy)| copy.state == CopyState::Failed) {
-                let digest = units.get(&UnitKey::new(&key.unit)).and_then(|found| found.manifest.as_ref());
+                let digest =
+                    packages.get(&PackageKey::new(&key.package)).and_then(|found| found.manifest.as_ref());
                 if digest.is_some_and(|digest| offered.contains(digest)) {
-                    self.due.insert(key.unit.clone(), true);
+                    self.due.insert(key.package.clone(), true);
                 }
             }
         }
         Ok(self.due.clone())
     }
 
-    pub(crate) fn settle(&mut self, unit: &UnitId) {
-        self.due.remove(unit);
+    pub(crate) fn settle(&mut self, package: &PackageId) {
+        self.due.remove(package);
     }
 }

@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Json, Response};
 use dispatcher::{Dispatcher, DispatcherOptions};
 use futures_util::stream::{self, StreamExt as _};
 use http::StatusCode;
-use jobmaster::HostConfig;
+use jobmaster::NodeConfig;
 use kv_client::mem::MemKv;
 use kv_client::testing::faulty::Faulty;
 use kv_client::{Kv, Snapshot};
@@ -121,12 +121,12 @@ impl SecuredCluster {
         options.restart.engine = "flink".into();
         options.secrets_key_file = key_file(self.directory.path());
         change(&mut options);
-        let mut host = HostConfig {
+        let mut host = NodeConfig {
             work_dir: directory.join("work"),
             listen_node: Some(([127, 0, 0, 1], 0).into()),
             java: "/no/such/java".into(),
             flink_rest: vec![format!("http://{}", self.flink)],
-            ..HostConfig::default()
+            ..NodeConfig::default()
         };
         host.sandbox.mode = "off".into();
         let certificate = self.pki.issue(&name, Some(Role::Dispatcher));

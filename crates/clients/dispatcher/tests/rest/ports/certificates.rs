@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use dispatcher::{Dispatcher, DispatcherOptions};
 use futures_util::future::join_all;
-use jobmaster::HostConfig;
+use jobmaster::NodeConfig;
 use testkit::eventually_async;
 use testkit::pki::TestPki;
 use tls_kit::Role;
@@ -165,7 +165,7 @@ async fn half_open_handshakes_are_closed_and_block_no_other_client() {
 
 #[test]
 fn invalid_tls_settings_fail_at_startup_with_a_one_line_error() {
-    type Change<'a> = &'a dyn Fn(&mut DispatcherOptions, &mut HostConfig);
+    type Change<'a> = &'a dyn Fn(&mut DispatcherOptions, &mut NodeConfig);
     let cluster = TlsCluster::new();
     let (good, other) = (cluster.secured("d1", Role::Dispatcher), cluster.secured("n1", Role::Node));
     let expired = cluster.encrypted(cluster.pki.issue_expired("old", Some(Role::Dispatcher)));

@@ -4,7 +4,7 @@ use axum::response::Redirect;
 use axum::routing::get;
 use axum::{Extension, Json, Router};
 use http::header::{ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_ORIGIN};
-use jobmaster::{FlinkTlsOptions, HostConfig};
+use jobmaster::{FlinkTlsOptions, NodeConfig};
 use serde_json::json;
 use server_runtime::serve::Peer;
 use testkit::pki::{TestCert, TestPki};
@@ -26,8 +26,8 @@ fn tls_options(pki: &TestPki, cert: Option<TestCert>) -> FlinkTlsOptions {
     FlinkTlsOptions { ca_file: pki.ca_file(), cert_file, key_file }
 }
 
-fn host(url: &str, flink_tls: FlinkTlsOptions) -> HostConfig {
-    HostConfig { flink_rest: vec![url.to_owned()], flink_tls, ..HostConfig::default() }
+fn host(url: &str, flink_tls: FlinkTlsOptions) -> NodeConfig {
+    NodeConfig { flink_rest: vec![url.to_owned()], flink_tls, ..NodeConfig::default() }
 }
 
 #[tokio::test]
@@ -45,7 +45,7 @@ async fn the_proxy_presents_the_flink_client_certificate_and_never_the_dispatche
     ] {
         let (mut options, secured_host) = cluster.config(name, cluster.secured(name, Role::Dispatcher));
         disable_node(&mut options);
-        let host = HostConfig { security: secured_host.security, ..host(&url, flink_tls) };
+        let host = NodeConfig { security: secured_host.security, ..host(&url, flink_tls) };
         let address = cluster.start((options, host)).await.rest_address;
         // The dispatcher proxies this route to Flink.
         let request = || client.get(format!("https://{address}/jobs/metrics"));

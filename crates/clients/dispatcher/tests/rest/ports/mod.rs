@@ -13,7 +13,7 @@ use std::sync::Arc;
 use axum::Router;
 use connections::ListenerKind;
 use dispatcher::{Dispatcher, DispatcherOptions};
-use jobmaster::{HostConfig, Node, NodeOptions, Session};
+use jobmaster::{Node, NodeConfig, NodeOptions, Session};
 use kv_client::mem::MemKv;
 use reqwest::RequestBuilder;
 use server_runtime::security::SecurityOptions;
@@ -54,7 +54,7 @@ impl TlsCluster {
         SecurityOptions { cert_file: cert, key_file: key, ca_file, crl_file, ..SecurityOptions::default() }
     }
 
-    fn config(&self, name: &str, security: SecurityOptions) -> (DispatcherOptions, HostConfig) {
+    fn config(&self, name: &str, security: SecurityOptions) -> (DispatcherOptions, NodeConfig) {
         let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
         let options = DispatcherOptions {
             node_name: name.into(),
@@ -62,13 +62,13 @@ impl TlsCluster {
             web_tmpdir: self.dir.path().join(format!("{name}-spool")),
             ..DispatcherOptions::default()
         };
-        let mut host = HostConfig {
+        let mut host = NodeConfig {
             work_dir: self.dir.path().join(name),
             listen_node: Some(any_port),
             java: "/no/such/java".into(),
             min_free: ByteSize(0),
             security,
-            ..HostConfig::default()
+            ..NodeConfig::default()
         };
         // Probing the sandbox needs the job guard, which this binary lacks. No test here runs a job.
         host.sandbox.mode = "off".into();
@@ -80,7 +80,7 @@ impl TlsCluster {
         self.start(self.config(name, security)).await
     }
 
-    async fn start(&self, (options, host): (DispatcherOptions, HostConfig)) -> Dispatcher {
+    async fn start(&self, (options, host): (DispatcherOptions, NodeConfig)) -> Dispatcher {
         let started = Dispatcher::start(Arc::new(self.kv.clone()), options, host, self.shutdown.clone());
         let dispatcher = started.await.unwrap();
         until_registered(dispatcher.session.clone()).await;

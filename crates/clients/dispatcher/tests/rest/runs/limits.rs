@@ -8,7 +8,7 @@ use flink_api::startable::MAX_ARGUMENT_BYTES;
 use futures_util::future::join_all;
 use jobmaster::CAUSE_BYTES;
 use kv_types::limits::MAX_REQUEST_BYTES;
-use records::UnitId;
+use records::PackageId;
 use records::record::{Attempt, Job, NodeRef, PackageRef, StatedRequest};
 use serde_json::{Value, json};
 
@@ -222,7 +222,7 @@ fn the_largest_transaction_of_a_run_fits_into_the_store() {
     };
     let json_len = |value: &Value| value.to_string().len();
     let package =
-        PackageRef { unit: UnitId::new(&"p".repeat(128), &"1".repeat(64)).unwrap(), op: "o".repeat(64) };
+        PackageRef { id: PackageId::new(&"p".repeat(128), &"1".repeat(64)).unwrap(), op: "o".repeat(64) };
     let variable_fields = json_len(&json!(attempt)) * Job::MAX_ATTEMPTS_KEPT
         + json_len(&json!(attempt.owner)) * Job::MAX_UNFIT_KEPT
         // Each package is named in the run, in the job, in a precondition and in its pin.

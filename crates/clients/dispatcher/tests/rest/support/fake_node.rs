@@ -17,15 +17,15 @@ use kv_client::{Kv, TypedKey, WatchRequest};
 use kv_types::{KeyRange, LeaseId};
 use parking_lot::Mutex;
 use records::jobs::{Ending, MainFailed, created, ended, main_failed, start_attempt};
-use records::keys::{CopyKey, JobCancelKey, JobKey, JobOwnerKey, ManifestKey, UnitKey};
+use records::keys::{CopyKey, JobCancelKey, JobKey, JobOwnerKey, ManifestKey, PackageKey};
 use records::nodes::{Register, register};
 use records::packages::{BeginUse, begin_use};
 use records::record::{
-    Copy, CopyState, Exit, Job, JobState, Manifest, ManifestFile, Node, NodeRef, Policy, Role, Unit,
-    UnitOrigin, UnitState, Usage,
+    Copy, CopyState, Exit, Job, JobState, Manifest, ManifestFile, Node, NodeRef, Package, PackageOrigin,
+    PackageState, Policy, Role, Usage,
 };
 use records::testing::{claim, claimable};
-use records::{JobId, Scope, TxnBuilder, UnitId, commit};
+use records::{JobId, PackageId, Scope, TxnBuilder, commit};
 use serde_json::{Value, json};
 use server_runtime::Shutdown;
 
@@ -232,7 +232,7 @@ impl FakeNode {
     async fn begin_uses(&self, id: &JobId, job: &Job, epoch: i64) {
         for package in job.packages() {
             let request = BeginUse {
-                unit: package.unit.clone(),
+                package: package.id.clone(),
                 op: package.op.clone(),
                 me: self.0.me.clone(),
                 lease: self.0.lease,
@@ -242,15 +242,15 @@ impl FakeNode {
                 attempt: 1,
                 now_ms: 0,
             };
-            self.ensure_copy(&package.unit, &package.op).await;
-            let scope = Scope::package(&package.unit).and_key(&JobOwnerKey::new(id));
+            self.ensure_copy(&package.id, &package.op).await;
+            let scope = Scope::package(&package.id).and_key(&JobOwnerKey::new(id));
             commit(&self.0.kv, &scope, |view| begin_use(view, &request)).await.unwrap();
         }
     }
 
     /// Records a local copy of the package, as if the node had fetched it from a peer.
-    async fn ensure_copy(&self, unit: &UnitId, op: &str) {
-        let key = CopyKey::new(unit, &self.0.me.node);
+    async fn ensure_copy(&self, package: &PackageId, op: &str) {
+        let key = CopyKey::new(package, &self.0.me.node);
         let copy = self.copy(op);
         let scope = Scope::default().and_key(&key);
         commit(&self.0.kv, &scope, |view| match view.get(&key)? {
@@ -325,17 +325,17 @@ async fn put_package(
         }
         None => {}
     }
-    let unit = UnitId::new(&name, &version).unwrap();
+    let package = PackageId::new(&name, &version).unwrap();
     // Only a JAR gets a manifest, because no test reads the file list of another package.
     let is_jar = query["origin"] == "jar";
     let op = format!("{:032x}", rand::random::<u128>());
-    let record = Unit {
+    let record = Package {
         op: op.clone(),
-        state: UnitState::Ready,
+        state: PackageState::Ready,
         origin: match query["origin"].as_str() {
-            "jar" => UnitOrigin::Jar,
-            "private" => UnitOrigin::Private,
-            _ => UnitOrigin::Icp,
+            "jar" => PackageOrigin::Jar,
+            "private" => PackageOrigin::Private,
+            _ => PackageOrigin::Icp,
         },
         coordinator: node.me(),
         epoch: 1,
@@ -352,11 +352,11 @@ async fn put_package(
         from: None,
         extra: Default::default(),
     };
-    let (key, copy_key) = (UnitKey::new(&unit), CopyKey::new(&unit, &node.me().node));
+    let (key, copy_key) = (PackageKey::new(&package), CopyKey::new(&package, &node.me().node));
     let copy = node.copy(&op);
-    let manifest = Manifest { files, holders: vec![unit.to_string()], extra: Default::default() };
+    let manifest = Manifest { files, holders: vec![package.to_string()], extra: Default::default() };
     let manifest_key = ManifestKey { digest: op };
-    let done = commit(&node.0.kv, &Scope::package(&unit), |_| {
+    let done = commit(&node.0.kv, &Scope::package(&package), |_| {
         let txn = TxnBuilder::new().if_absent(&key).put(&key, &record).put(&copy_key, &copy);
         Ok(if is_jar { txn.put(&manifest_key, &manifest) } else { txn }.returning(()))
     })

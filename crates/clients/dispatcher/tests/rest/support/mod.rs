@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dispatcher::{Dispatcher, DispatcherOptions};
-use jobmaster::HostConfig;
+use jobmaster::NodeConfig;
 use kv_client::Kv;
 use kv_client::mem::MemKv;
 use kv_client::testing::faulty::Faulty;
@@ -92,7 +92,7 @@ impl Cluster {
 
     /// Like [`Self::add_dispatcher_with_flink`], for a dispatcher that accesses the store through `kv`.
     pub(crate) async fn add_flink_proxy(&mut self, kv: Arc<dyn Kv>, address: String) {
-        let host = HostConfig { flink_rest: vec![address], ..HostConfig::default() };
+        let host = NodeConfig { flink_rest: vec![address], ..NodeConfig::default() };
         self.add(kv, |options| options.restart.engine = "flink".into(), host).await;
     }
 
@@ -102,10 +102,10 @@ impl Cluster {
         kv: Arc<dyn Kv>,
         change: impl FnOnce(&mut DispatcherOptions),
     ) {
-        self.add(kv, change, HostConfig::default()).await;
+        self.add(kv, change, NodeConfig::default()).await;
     }
 
-    async fn add(&mut self, kv: Arc<dyn Kv>, change: impl FnOnce(&mut DispatcherOptions), host: HostConfig) {
+    async fn add(&mut self, kv: Arc<dyn Kv>, change: impl FnOnce(&mut DispatcherOptions), host: NodeConfig) {
         let number = self.dispatchers.len() + 1;
         let mut options = DispatcherOptions {
             node_name: format!("d{number}"),
@@ -133,7 +133,7 @@ impl Cluster {
         name: &str,
         change: impl FnOnce(&mut DispatcherOptions),
     ) -> tempfile::TempDir {
-        self.add_hosting_dispatcher_in(tempfile::tempdir().unwrap(), name, HostConfig::default(), change)
+        self.add_hosting_dispatcher_in(tempfile::tempdir().unwrap(), name, NodeConfig::default(), change)
             .await
     }
 
@@ -147,7 +147,7 @@ impl Cluster {
             std::fs::write(flink_home.join("lib").join(jar), "").unwrap();
         }
         let host =
-            HostConfig { flink_home, flink_state_dir: state.display().to_string(), ..HostConfig::default() };
+            NodeConfig { flink_home, flink_state_dir: state.display().to_string(), ..NodeConfig::default() };
         self.add_hosting_dispatcher_in(directory, name, host, |_| {}).await
     }
 
@@ -155,7 +155,7 @@ impl Cluster {
         &mut self,
         directory: tempfile::TempDir,
         name: &str,
-        host: HostConfig,
+        host: NodeConfig,
         change: impl FnOnce(&mut DispatcherOptions),
     ) -> tempfile::TempDir {
         let mut options = DispatcherOptions {
@@ -168,7 +168,7 @@ impl Cluster {
             ..DispatcherOptions::default()
         };
         change(&mut options);
-        let host = HostConfig {
+        let host = NodeConfig {
             work_dir: directory.path().join("work"),
             listen_node: Some(testkit::own_port()),
             java: "/no/such/java".into(),

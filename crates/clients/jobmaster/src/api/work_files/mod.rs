@@ -25,7 +25,7 @@ use super::error::{ApiError, disk_failed, not_found};
 use super::logs::why_missing;
 use crate::blocking::blocking;
 use crate::job::files::freed;
-use crate::state::Host;
+use crate::state::NodeState;
 
 /// Bytes read from a file at a time.
 const CHUNK_BYTES: u64 = 256 << 10;
@@ -43,18 +43,23 @@ pub(super) struct FilesQuery {
 }
 
 pub(super) async fn read(
-    State(host): State<Arc<Host>>,
+    State(node): State<Arc<NodeState>>,
     Path((job, attempt)): Path<(String, u32)>,
     Query(query): Query<FilesQuery>,
 ) -> Result<Response, ApiError> {
     let job: JobId = job.parse().map_err(ApiError::from)?;
-    blocking(move || respond(&host, &job, attempt, &query)).await
+    blocking(move || respond(&node, &job, attempt, &query)).await
 }
 
-fn respond(host: &Host, job: &JobId, attempt: u32, query: &FilesQuery) -> Result<Response, ApiError> {
-    let dir = AttemptDir::at(host.jobs_dir.join(job.as_str()).join(attempt.to_string()));
+fn respond(
+    node_state: &NodeState,
+    job: &JobId,
+    attempt: u32,
+    query: &FilesQuery,
+) -> Result<Response, ApiError> {
+    let dir = AttemptDir::at(node_state.jobs_dir.join(job.as_str()).join(attempt.to_string()));
     if !dir.path().exists() {
-        return Err(not_found(why_missing(host, job, attempt, "working directory")));
+        return Err(not_found(why_missing(node_state, job, attempt, "working directory")));
     }
     if !dir.read_spec().is_ok_and(|spec| spec.epoch >= query.created) {
         let text =
@@ -70,7 +75,7 @@ fn respond(host: &Host, job: &JobId, attempt: u32, query: &FilesQuery) -> Result
     }
     let limit = query.limit.unwrap_or(usize::MAX).clamp(1, WorkFiles::MAX_ENTRIES);
     let page = tree.list(&query.path, query.cursor, limit).map_err(failed)?;
-    let (node, next) = (host.options.name.clone(), page.next.map(|position| position.to_string()));
+    let (node, next) = (node_state.options.name.clone(), page.next.map(|position| position.to_string()));
     Ok(Json(WorkFiles { attempt, node, entries: page.entries, next, trimmed }).into_response())
 }
 

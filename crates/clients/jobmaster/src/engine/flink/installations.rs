@@ -8,7 +8,7 @@ use server_runtime::ConfigError;
 
 use super::conf;
 use super::submission::configuration;
-use crate::config::HostConfig;
+use crate::config::NodeConfig;
 
 const STATE_KEY: &str = "engine.flink.state-dir";
 const PLUGIN: &str = "metastore-flink-ha-";
@@ -28,7 +28,7 @@ pub(crate) struct Installations {
 
 impl Installations {
     /// Returns `None` if the node runs no applications.
-    pub(crate) fn of(config: &HostConfig) -> Result<Option<Self>, ConfigError> {
+    pub(crate) fn of(config: &NodeConfig) -> Result<Option<Self>, ConfigError> {
         let state_dir = config.flink_state_dir.trim();
         if state_dir.is_empty() {
             return Ok(None);

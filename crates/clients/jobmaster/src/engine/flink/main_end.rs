@@ -5,7 +5,7 @@ use job_guard::logs;
 use job_guard::spec::{AttemptDir, ExitRecord};
 use records::record::Exit;
 
-use super::submission::{could_not_reach, judge, refused};
+use super::submission::{could_not_reach, judge, rejection_exit};
 use crate::engine::process::lost_its_container;
 
 /// What Flink's CLI prints when an `execute()` has succeeded.
@@ -68,10 +68,12 @@ impl MainEnd {
     pub(crate) fn of_response(response: Result<(), ClusterError>, is_retry: bool) -> Self {
         match response {
             Ok(()) => Self::Returned,
-            Err(ClusterError::Refused { text, .. }) => match is_duplicate(&text) {
+            Err(ClusterError::Rejected { text, .. }) => match is_duplicate(&text) {
                 true if is_retry => Self::Interrupted,
-                false if !text.contains(JOB_LIMIT) => Self::Failed(explained(AFTER_JOB, refused(text))),
-                _ => Self::SecondJob(explained(SECOND_JOB, refused(text))),
+                false if !text.contains(JOB_LIMIT) => {
+                    Self::Failed(explained(AFTER_JOB, rejection_exit(text)))
+                }
+                _ => Self::SecondJob(explained(SECOND_JOB, rejection_exit(text))),
             },
             Err(_) => Self::Interrupted,
         }
@@ -95,7 +97,7 @@ mod tests {
     #[test]
     fn a_duplicate_is_ambiguous_in_a_retry_but_the_job_limit_is_not() {
         let end = |text: &str, is_retry| {
-            let error = ClusterError::Refused { status: StatusCode::BAD_REQUEST, text: text.into() };
+            let error = ClusterError::Rejected { status: StatusCode::BAD_REQUEST, text: text.into() };
             MainEnd::of_response(Err(error), is_retry)
         };
         let limit = "Cannot have more than 1 streaming jobs in a single environment.";

@@ -35,7 +35,7 @@ use tokio::time::{Instant, sleep, timeout};
 use self::cancelled::CancelledJobs;
 use self::derived::DerivedIds;
 use self::pace::Pace;
-use crate::config::HostConfig;
+use crate::config::NodeConfig;
 use crate::config::flink::FlinkSettings;
 
 /// The files in an attempt's working directory from which the node learns how main() has ended.
@@ -111,7 +111,7 @@ pub(crate) struct Flink {
 
 impl Flink {
     /// Returns `None` if no cluster is configured.
-    pub(crate) fn of(config: &HostConfig) -> Result<Option<Arc<Self>>, ConfigError> {
+    pub(crate) fn of(config: &NodeConfig) -> Result<Option<Arc<Self>>, ConfigError> {
         let Some(FlinkSettings { cluster, resubmits }) = FlinkSettings::of(config)? else { return Ok(None) };
         let home = &config.flink_home;
         Ok(Some(Arc::new(Self {

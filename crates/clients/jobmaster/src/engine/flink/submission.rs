@@ -234,7 +234,7 @@ pub(crate) fn judge(dir: &AttemptDir, exit: &ExitRecord) -> Exit {
 }
 
 /// Converts a JobManager's rejection of a submission to a failure.
-pub(crate) fn refused(mut text: String) -> Exit {
+pub(crate) fn rejection_exit(mut text: String) -> Exit {
     finish(&mut text);
     failure(ExitClass::MainFailed, text)
 }
@@ -307,7 +307,7 @@ mod tests {
         let is_outage = |causes: &[&str]| {
             let trace =
                 format!("a.B: The main method caused an error\nCaused by: {}", causes.join("\nCaused by: "));
-            could_not_reach(&refused(summarize_trace(&trace)))
+            could_not_reach(&rejection_exit(summarize_trace(&trace)))
         };
         let submission = "org.apache.flink.runtime.client.JobSubmissionException: Failed to submit JobGraph.";
         for network in ["java.net.ConnectException: Connection refused", "java.net.SocketTimeoutException"] {
@@ -328,8 +328,8 @@ mod tests {
     fn a_known_failure_says_what_to_do() {
         let outputs = "a.B: no job\nCaused by: java.io.FileNotFoundException: Cannot find checkpoint or savepoint \
                     file/directory '/nope' on file system 'file'.";
-        let text = refused(outputs.into()).text;
+        let text = rejection_exit(outputs.into()).text;
         assert!(text.starts_with(outputs) && text.ends_with("that the JobManagers can read"), "{text}");
-        assert_eq!(refused("a.B: boom".into()).text, "a.B: boom");
+        assert_eq!(rejection_exit("a.B: boom".into()).text, "a.B: boom");
     }
 }

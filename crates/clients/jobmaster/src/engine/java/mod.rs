@@ -30,7 +30,7 @@ use records::record::{Exit, ExitClass};
 use self::named::Search;
 pub(super) use self::named::{Package, Role};
 use super::failure;
-use crate::config::HostConfig;
+use crate::config::NodeConfig;
 
 /// Prefixes of the JVM options that add classes outside the class path.
 const CLASS_SOURCE_OPTIONS: [&str; 6] = [
@@ -85,13 +85,13 @@ impl From<Exit> for CommandError {
 }
 
 impl JavaCommand<'_> {
-    pub(crate) fn build(self, dir: &AttemptDir, config: &HostConfig) -> Result<CommandLine, CommandError> {
+    pub(crate) fn build(self, dir: &AttemptDir, config: &NodeConfig) -> Result<CommandLine, CommandError> {
         let target = self.target(dir, config).inspect_err(|_| dir.remove_launch_files())?;
         Ok(CommandLine { arguments: [self.options, target.arguments, self.args.to_vec()].concat(), ..target })
     }
 
     /// The arguments between the JVM's options and the program's.
-    fn target(&self, dir: &AttemptDir, config: &HostConfig) -> Result<CommandLine, CommandError> {
+    fn target(&self, dir: &AttemptDir, config: &NodeConfig) -> Result<CommandLine, CommandError> {
         // The JVM reports a file that is not an archive.
         let mut archive = Archive::open(File::open(self.jar).map_err(CommandError::UnreadableJar)?).ok();
         let manifest = archive.as_ref().map(|archive| archive.manifest().clone()).unwrap_or_default();

@@ -8,7 +8,7 @@ use flink_api::jar::{Archive, NestedJar};
 use records::record::ExitClass;
 
 use super::CommandError;
-use crate::config::HostConfig;
+use crate::config::NodeConfig;
 use crate::engine::failure;
 
 /// Characters kept of an entry's file name.
@@ -18,7 +18,7 @@ const NAME_CHARS: usize = 100;
 pub(super) fn extract(
     archive: &mut Archive<File>,
     dir: &Path,
-    config: &HostConfig,
+    config: &NodeConfig,
 ) -> Result<Vec<(String, PathBuf)>, CommandError> {
     let jars = archive.nested_jars().map_err(|error| invalid(&error.to_string()))?;
     let declared = jars.iter().map(NestedJar::declared_bytes).fold(0, u64::saturating_add);

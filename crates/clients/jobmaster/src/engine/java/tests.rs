@@ -24,14 +24,14 @@ fn archive(files: &[(&str, &[u8])]) -> Vec<u8> {
 pub(super) struct Fixture {
     root: tempfile::TempDir,
     dir: AttemptDir,
-    config: HostConfig,
+    config: NodeConfig,
 }
 
 impl Fixture {
     pub(crate) fn new() -> Self {
         let root = tempfile::tempdir().unwrap();
         let dir = AttemptDir::at(root.path().join("attempt"));
-        Self { root, dir, config: HostConfig { min_free: ByteSize(0), ..HostConfig::default() } }
+        Self { root, dir, config: NodeConfig { min_free: ByteSize(0), ..NodeConfig::default() } }
     }
 
     fn file(&self, name: &str, content: &[u8]) -> PathBuf {
@@ -251,7 +251,7 @@ fn nested_jars_are_limited_by_their_real_size_and_the_free_space() {
     let text = fixture.failure(&fixture.file("bomb.jar", &bomb), &[], Some("A"));
     assert!(text.contains("\"lib/a.jar\": it is larger than the archive declares"), "{text}");
 
-    fixture.config = HostConfig { min_free: ByteSize(u64::MAX), ..HostConfig::default() };
+    fixture.config = NodeConfig { min_free: ByteSize(u64::MAX), ..NodeConfig::default() };
     assert!(matches!(fixture.build(&jar, &[], Some("A")), Err(CommandError::Disk(_))));
 }
 

@@ -114,7 +114,7 @@ impl Subject {
     }
 
     async fn test_java(&self, options: &NodeOptions, helper: Helper) -> Verdict {
-        let java = options.host.java.clone();
+        let java = options.config.java.clone();
         let (path, tools) =
             match blocking(move || find_program(&java).map(|path| (java_paths(&path), path))).await {
                 Ok((tools, path)) => (path, tools),

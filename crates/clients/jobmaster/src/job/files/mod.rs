@@ -22,7 +22,7 @@ use self::expiry::Expiry;
 use self::space::SpaceKeeper;
 use self::usage::Disk;
 use crate::blocking::blocking;
-use crate::state::Host;
+use crate::state::NodeState;
 use crate::supervisor::shipping;
 use crate::supervisor::work_dir::attempts_of;
 
@@ -33,25 +33,25 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const ORPHAN_PRECEDENCE: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// Runs until it is dropped.
-pub(crate) async fn run(host: Arc<Host>) {
-    let mut expiry = Expiry::new(host.jobs_dir.clone(), host.options.job_retention);
-    let mut keeper = SpaceKeeper::new(host.jobs_dir.clone());
+pub(crate) async fn run(node: Arc<NodeState>) {
+    let mut expiry = Expiry::new(node.jobs_dir.clone(), node.options.job_retention);
+    let mut keeper = SpaceKeeper::new(node.jobs_dir.clone());
     loop {
-        let released = host.job_dirs.take_released();
-        let (work_dir, min_free) = (host.options.host.work_dir.clone(), host.options.host.min_free);
+        let released = node.job_dirs.take_released();
+        let (work_dir, min_free) = (node.options.config.work_dir.clone(), node.options.config.min_free);
         if let Some(mut disk) = blocking(move || Disk::measure(&work_dir, min_free.0)).await {
-            let metrics = &host.metrics;
+            let metrics = &node.metrics;
             metrics.disk_free_bytes.set(disk.free.bytes.try_into().unwrap_or(i64::MAX));
             metrics.disk_wanted_bytes.set(disk.wanted_bytes().try_into().unwrap_or(i64::MAX));
-            disk.free.bytes += evict_orphans(&host, disk, disk.wanted_bytes(), ORPHAN_PRECEDENCE).await;
-            let freed_bytes = keeper.free_space(&*host.kv, &host.job_dirs, disk, released).await;
+            disk.free.bytes += evict_orphans(&node, disk, disk.wanted_bytes(), ORPHAN_PRECEDENCE).await;
+            let freed_bytes = keeper.free_space(&*node.kv, &node.job_dirs, disk, released).await;
             metrics.freed_bytes.inc_by(freed_bytes);
             disk.free.bytes += freed_bytes;
-            evict_orphans(&host, disk, disk.min_free_bytes, Duration::ZERO).await;
-            host.upload_reserve_bytes
+            evict_orphans(&node, disk, disk.min_free_bytes, Duration::ZERO).await;
+            node.upload_reserve_bytes
                 .store(disk.upload_reserve_bytes(keeper.ended_bytes()), Ordering::Relaxed);
         }
-        for job in expiry.prune_if_due(&*host.kv, &host.job_dirs).await {
+        for job in expiry.prune_if_due(&*node.kv, &node.job_dirs).await {
             keeper.forget(&job);
         }
         tokio::time::sleep(expiry.due_in().min(CHECK_INTERVAL)).await;
@@ -59,12 +59,12 @@ pub(crate) async fn run(host: Arc<Host>) {
 }
 
 /// Deletes packages that have had no record for `min_age`, until `wanted_bytes` are free. Returns the freed bytes.
-async fn evict_orphans(host: &Host, disk: Disk, wanted_bytes: u64, min_age: Duration) -> u64 {
+async fn evict_orphans(node: &NodeState, disk: Disk, wanted_bytes: u64, min_age: Duration) -> u64 {
     let lacking_bytes = wanted_bytes.saturating_sub(disk.free.bytes);
     if lacking_bytes == 0 {
         return 0;
     }
-    host.on_disk(move |store| store.evict_orphans(lacking_bytes, min_age)).await.unwrap_or_else(|error| {
+    node.on_disk(move |store| store.evict_orphans(lacking_bytes, min_age)).await.unwrap_or_else(|error| {
         tracing::debug!(%error, "failed to delete a package that has no record; retrying");
         0
     })

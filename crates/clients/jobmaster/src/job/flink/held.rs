@@ -72,7 +72,7 @@ async fn shown(owner: &Owner, text: &str, limit: usize) -> String {
 /// Returns the job's record once this attempt's JobManager has done all that it may do before the release.
 async fn waiting_job(owner: &Owner) -> Option<Job> {
     let (own, leader) = (JobKey::new(&owner.id), FlinkLeaderKey { cluster: owner.id.to_string() });
-    let view = View::load(&*owner.host.kv, Scope::default().and_key(&own).and_key(&leader)).await.ok()?;
+    let view = View::load(&*owner.node.kv, Scope::default().and_key(&own).and_key(&leader)).await.ok()?;
     let (job, leader) = (view.readable(&own).ok()??.value, view.readable(&leader).ok()??);
     // The key of a JobManager that has died stays until its successor replaces it.
     let is_own = leader.epoch().is_none_or(|epoch| epoch == owner.epoch);

@@ -21,7 +21,7 @@ fn has_changed(reported: u64, measured: u64) -> bool {
 
 /// Runs while the TaskManager does.
 pub(crate) async fn report_local_state(owner: &Owner, job: &Job) -> ! {
-    let (Some(node), Some(own)) = (&owner.host.applications, job.task_manager()) else {
+    let (Some(node), Some(own)) = (&owner.node.applications, job.task_manager()) else {
         std::future::pending::<!>().await;
     };
     let mut reported = own.local_state_bytes;

@@ -46,7 +46,8 @@ impl<'a> Monitor<'a> {
     /// Monitors a job that the cluster has, and its main() if that is still running, until the run ends. Each round
     /// observes, lets [`Follower`] decide, and acts.
     pub(crate) async fn follow(&mut self, job: &Job, main: &mut Option<Main<'_>>) -> StopReason {
-        let mut follower = Follower::new(self.owner.host.options.host.flink_forgotten_after, Instant::now());
+        let mut follower =
+            Follower::new(self.owner.node.options.config.flink_forgotten_after, Instant::now());
         let mut restart = RestartCause::default();
         let mut departures = Departures::default();
         loop {
@@ -101,7 +102,7 @@ impl<'a> Monitor<'a> {
         }
         // Lets main() handle the exception and write its output before it is stopped.
         if main.is_some()
-            && let Ok(main_end) = timeout(self.owner.host.options.host.flink_main_grace, end_of(main)).await
+            && let Ok(main_end) = timeout(self.owner.node.options.config.flink_main_grace, end_of(main)).await
         {
             record_main_end(self.owner, job, main_end, state).await;
         }

@@ -81,7 +81,7 @@ pub(crate) async fn prepare_move(
     };
     tokio::select! {
         moves = prepare => moves,
-        () = flink_leader::follow(&*owner.host.kv, &flink.cluster) => true,
+        () = flink_leader::follow(&*owner.node.kv, &flink.cluster) => true,
     }
 }
 
@@ -120,7 +120,7 @@ fn conclude(
 
 /// Returns `None` if the job is already interrupted, or the store or the JobManager does not respond.
 async fn readiness(owner: &Owner, flink: &Flink, id: &JobId, before: &Job) -> Option<Readiness> {
-    let (kv, key) = (&*owner.host.kv, JobKey::new(id));
+    let (kv, key) = (&*owner.node.kv, JobKey::new(id));
     let job = View::load(kv, Scope::default().and_key(&key)).await.ok()?.readable(&key).ok()??;
     if job.state != JobState::Running || job.attempt != before.attempt {
         return None;

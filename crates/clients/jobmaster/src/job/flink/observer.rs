@@ -145,7 +145,7 @@ impl<'a> ClusterObserver<'a> {
     async fn has_record(&self, id: &str) -> bool {
         let Ok(job) = id.parse::<JobId>() else { return false };
         let key = JobKey { job };
-        let view = load(&self.owner.host, &self.owner.session, Scope::default().and_key(&key)).await;
+        let view = load(&self.owner.node, &self.owner.session, Scope::default().and_key(&key)).await;
         !matches!(view.and_then(|view| view.created_at(&key)), Ok(None))
     }
 

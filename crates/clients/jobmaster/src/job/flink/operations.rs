@@ -75,7 +75,7 @@ async fn until_ended(
     loop {
         if progress == Progress::Unknown {
             match flink.cluster.request_savepoint(job, request).await {
-                Err(ClusterError::Refused { status, text }) if status.is_client_error() => {
+                Err(ClusterError::Rejected { status, text }) if status.is_client_error() => {
                     return Err(text);
                 }
                 Err(error) => tracing::warn!(%error, "failed to trigger a savepoint; retrying"),

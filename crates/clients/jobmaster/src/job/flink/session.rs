@@ -28,9 +28,9 @@ use crate::job::stop_reason::until_stop_reason;
 
 /// Supervises a claimed job until it ends or leaves this node.
 pub(in crate::job) async fn supervise(owner: &Owner, uses: &mut PackageUses<'_>, mut job: Job) -> Outcome {
-    let Some(flink) = owner.host.flink.as_deref() else {
+    let Some(flink) = owner.node.flink.as_deref() else {
         let text =
-            format!("node {} has no Flink cluster: engine.flink.rest is not set", owner.host.options.name);
+            format!("node {} has no Flink cluster: engine.flink.rest is not set", owner.node.options.name);
         return Outcome::new(not_started(&job, failure(ExitClass::NoFlink, text)), Stage::CannotStart);
     };
     let mut monitor = Monitor::new(owner, flink);
@@ -40,7 +40,7 @@ pub(in crate::job) async fn supervise(owner: &Owner, uses: &mut PackageUses<'_>,
     let halt = match submission.submit_or_adopt(&mut job, &mut monitor.observer, &mut main, uses).await {
         Ok(()) => {
             let siblings = Siblings::of(owner, flink, &job);
-            owner.host.metrics.running.inc();
+            owner.node.metrics.running.inc();
             let halt = tokio::select! {
                 halt = until_stop_reason(owner, &job, true) => halt,
                 end = monitor.follow(&job, &mut main) => end,
@@ -48,7 +48,7 @@ pub(in crate::job) async fn supervise(owner: &Owner, uses: &mut PackageUses<'_>,
                 never = Box::pin(sample_and_rescale(owner, flink, None)) => match never {},
                 Some(never) = OptionFuture::from(siblings.as_ref().map(Siblings::cancel_earlier)) => match never {},
             };
-            owner.host.metrics.running.dec();
+            owner.node.metrics.running.dec();
             halt
         }
         Err(halt) => halt,

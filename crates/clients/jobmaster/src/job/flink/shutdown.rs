@@ -31,14 +31,14 @@ pub(super) async fn until_cleaned_up(owner: &Owner) {
     }
     let key = FlinkLeaderKey { cluster: owner.id.to_string() };
     let has_resigned = |view: View| view.created_at(&key) == Ok(None);
-    while !View::load(&*owner.host.kv, Scope::default().and_key(&key)).await.is_ok_and(has_resigned) {
+    while !View::load(&*owner.node.kv, Scope::default().and_key(&key)).await.is_ok_and(has_resigned) {
         sleep(POLL).await;
     }
 }
 
 async fn is_stopped(owner: &Owner, application: &JobId) -> bool {
     let key = JobKey::new(application);
-    let Ok(Ok(view)) = timeout(PERIOD, View::load(&*owner.host.kv, Scope::default().and_key(&key))).await
+    let Ok(Ok(view)) = timeout(PERIOD, View::load(&*owner.node.kv, Scope::default().and_key(&key))).await
     else {
         return false;
     };

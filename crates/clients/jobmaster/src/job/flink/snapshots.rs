@@ -71,14 +71,17 @@ impl<'a> SnapshotTracker<'a> {
 
     /// Returns `None` on a session cluster, whose directories the node does not know.
     fn private_dirs(&self) -> Option<PrivateDirs> {
-        let host = &self.owner.host;
-        self.dir.as_ref().and(host.applications.as_deref()).map(|node| PrivateDirs::of(&host.options, node))
+        let node_state = &self.owner.node;
+        self.dir
+            .as_ref()
+            .and(node_state.applications.as_deref())
+            .map(|node| PrivateDirs::of(&node_state.options, node))
     }
 
     /// Runs while the cluster has the job.
     pub(crate) async fn track(&mut self) -> ! {
         self.was_created = true;
-        let mut views = self.owner.host.views.clone();
+        let mut views = self.owner.node.views.clone();
         let mut due = Instant::now();
         loop {
             let cached = views.borrow_and_update().readable(&JobKey::new(&self.owner.id)).ok().flatten();
@@ -208,7 +211,7 @@ impl<'a> SnapshotTracker<'a> {
             return true;
         }
         let planner = |view: &records::View| observe(view, &owner.id, owner.epoch, &seen);
-        let Ok(Some(job)) = owner.host.commit(&owner.session, &owner.scope(), planner).await else {
+        let Ok(Some(job)) = owner.node.commit(&owner.session, &owner.scope(), planner).await else {
             return false;
         };
         self.known = job;
@@ -321,7 +324,8 @@ impl<'a> SnapshotTracker<'a> {
         }
         while let Err(error) = self.confirm(is_member).await {
             tracing::warn!(%error, "failed to read the last checkpoint of the job");
-            if !is_member || matches!(error, ClusterError::Refused { status, .. } if status.is_client_error())
+            if !is_member
+                || matches!(error, ClusterError::Rejected { status, .. } if status.is_client_error())
             {
                 break;
             }
@@ -358,7 +362,7 @@ impl<'a> SnapshotTracker<'a> {
             Some(since) => self.report_since(since, None).await?,
             None => match self.report().await {
                 // A job that failed to initialize has no statistics.
-                Err(ClusterError::Refused { .. }) => Some(Report::default()),
+                Err(ClusterError::Rejected { .. }) => Some(Report::default()),
                 report => Some(report?),
             },
         };
@@ -399,7 +403,7 @@ impl<'a> SnapshotTracker<'a> {
     pub(crate) async fn note_forgotten(&mut self) -> Result<(), ClusterError> {
         let directory = match report::checkpoint_directory(self.flink, &self.owner.id, &self.known).await {
             // The cluster will not name the directory, however often it is asked.
-            Err(ClusterError::Refused { status, .. }) if status.is_client_error() => None,
+            Err(ClusterError::Rejected { status, .. }) if status.is_client_error() => None,
             directory => directory?,
         };
         let on_disk = blocking(move || disk::newest_checkpoint(&directory?)).await;

@@ -49,7 +49,7 @@ pub(in crate::job) async fn supervise(
     job: &Job,
     application: &JobId,
 ) -> Outcome {
-    let Some((standby, mut process)) = owner.host.standbys.register(application, job.demand()) else {
+    let Some((standby, mut process)) = owner.node.standbys.register(application, job.demand()) else {
         let reason = "the previous standby JobManager is still ending".to_owned();
         return Outcome::new(StopReason::Released(reason), Stage::CannotStart);
     };
@@ -99,10 +99,10 @@ pub(in crate::job) async fn supervise(
 /// Returns the attempt `number` of an application if a standby on this node has started it, and lets it lead.
 /// Otherwise nothing is left in that attempt's directory.
 pub(super) async fn take_over(owner: &Owner, job: &Job, number: u32) -> Option<(Attempt, Spec)> {
-    if let Some(WaitingProcess { mut attempt, spec, inputs }) = owner.host.standbys.take(&owner.id).await {
+    if let Some(WaitingProcess { mut attempt, spec, inputs }) = owner.node.standbys.take(&owner.id).await {
         if inputs == inputs_of(owner, (&owner.id, job), number) {
             let (dir, spec) = (attempt.dir().clone(), Spec { epoch: owner.epoch, ..spec });
-            let deadline = owner.host.pipes.deadline();
+            let deadline = owner.node.pipes.deadline();
             match blocking(move || promote(&dir, &spec, deadline).map(|()| spec)).await {
                 Ok(spec) => {
                     tracing::info!(attempt = number, "the standby JobManager takes over");
@@ -124,13 +124,13 @@ pub(super) async fn take_over(owner: &Owner, job: &Job, number: u32) -> Option<(
 }
 
 fn inputs_of(owner: &Owner, application: (&JobId, &Job), attempt: u32) -> Inputs {
-    Inputs::of(owner.host.applications.as_deref(), application, attempt, owner.known_secrets())
+    Inputs::of(owner.node.applications.as_deref(), application, attempt, owner.known_secrets())
 }
 
 fn displaced(owner: &Owner) -> StopReason {
     StopReason::Released(format!(
         "the application's JobManager has moved to node {}",
-        owner.host.options.name
+        owner.node.options.name
     ))
 }
 
@@ -150,15 +150,15 @@ async fn until_outdated(
     id: &JobId,
     inputs: Option<&Inputs>,
 ) -> Result<Stored<Job>, StopReason> {
-    let (key, here) = (JobKey::new(id), &owner.host.options.name);
-    let is_closed = |node: &str| is_draining(&owner.host.views.borrow(), node) == Ok(true);
+    let (key, here) = (JobKey::new(id), &owner.node.options.name);
+    let is_closed = |node: &str| is_draining(&owner.node.views.borrow(), node) == Ok(true);
     let mut was_settled = false;
     loop {
         // The application cannot be placed on a cordoned node, so a standby there could never take over.
         if is_closed(here) {
             return Err(StopReason::Released(format!("node {here} takes no new jobs")));
         }
-        let view = View::load(&*owner.host.kv, Scope::default().and_key(&key)).await;
+        let view = View::load(&*owner.node.kv, Scope::default().and_key(&key)).await;
         if let Some(job) = view.ok().and_then(|view| view.readable(&key).ok()?)
             && let Some(node) = job.placed.as_ref().map(|placed| &placed.node)
         {
@@ -183,7 +183,7 @@ async fn until_outdated(
 async fn launch(owner: &Owner, id: &JobId, job: &Stored<Job>) -> Result<WaitingProcess, StopReason> {
     // This revision is between the epochs of the last attempt and the next one, so it serves as a fencing token.
     let next = Owner::new(
-        owner.host.clone(),
+        owner.node.clone(),
         owner.session.clone(),
         id.clone(),
         job.mod_revision,
@@ -215,14 +215,14 @@ async fn until_exited(
         tracing::info!("the standby JobManager is ready");
         *ready_at = Some(Instant::now());
         owner.note(|view| created(view, &owner.id, owner.epoch, now_ms())).await;
-        store_ca::keep_current(owner.host.applications.as_deref(), dir.clone()).await
+        store_ca::keep_current(owner.node.applications.as_deref(), dir.clone()).await
     };
     let exit: Option<ExitRecord> = tokio::select! {
         exit = attempt.exited() => exit,
         never = maintain => match never {},
     };
     let Some(exit) = exit.filter(is_programs_own) else {
-        let node = &owner.host.options.name;
+        let node = &owner.node.options.name;
         return StopReason::Released(format!("node {node} lost its lease, or the job guard was killed"));
     };
     let exit = match &exit.error {

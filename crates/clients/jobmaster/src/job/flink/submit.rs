@@ -16,7 +16,7 @@ use super::monitor::failure_cause;
 use super::observer::ClusterObserver;
 use super::siblings::Siblings;
 use crate::engine::failure;
-use crate::engine::flink::submission::{could_not_reach, has_no_java, judge, refused};
+use crate::engine::flink::submission::{could_not_reach, has_no_java, judge, rejection_exit};
 use crate::engine::flink::{Flink, PERIOD};
 use crate::engine::hidden::Hidden;
 use crate::engine::process::{Start, lost_its_container};
@@ -66,7 +66,7 @@ impl<'a> Submission<'a> {
             begin = self.begin_attempt(job, observer, uses) => begin,
         };
         let begin = begin.inspect_err(|_| self.stage = Stage::CannotStart)?;
-        job.start_time_limit(self.owner.host.clock.now());
+        job.start_time_limit(self.owner.node.clock.now());
         let mut submitted = None;
         if let Begin::Submit(number, permit) = begin {
             *main =
@@ -126,7 +126,7 @@ impl<'a> Submission<'a> {
             submitted = end_of(main) => return Some(submitted),
             () = accepted => {}
         }
-        timeout(self.owner.host.options.host.flink_main_grace, end_of(main)).await.ok()
+        timeout(self.owner.node.options.config.flink_main_grace, end_of(main)).await.ok()
     }
 
     /// Checks whether the cluster has the job, and records the attempt.
@@ -150,7 +150,7 @@ impl<'a> Submission<'a> {
         // A job that ran there and is missing may still be recovered, so it is adopted too.
         if seen.state.is_some() || job.is_created() {
             count_attempt(self.owner, job, |view| {
-                adopt(view, &self.owner.id, self.owner.epoch, self.owner.host.clock.now())
+                adopt(view, &self.owner.id, self.owner.epoch, self.owner.node.clock.now())
             })
             .await?;
             return Ok(Begin::Adopted);
@@ -186,7 +186,7 @@ impl<'a> Submission<'a> {
         let permit = self.submission_permit(observer).await?;
         let job_manager = about.job_manager.as_deref();
         let number = count_attempt(self.owner, job, |view| {
-            submit(view, &self.owner.id, self.owner.epoch, job_manager, self.owner.host.clock.now())
+            submit(view, &self.owner.id, self.owner.epoch, job_manager, self.owner.node.clock.now())
         })
         .await?;
         Ok(Begin::Submit(number, permit))
@@ -200,7 +200,7 @@ impl<'a> Submission<'a> {
         if let Ok(permit) = self.flink.submissions.try_acquire() {
             return Ok(permit);
         }
-        let (node, limit) = (&self.owner.host.options.name, self.owner.host.options.host.flink_submissions);
+        let (node, limit) = (&self.owner.node.options.name, self.owner.node.options.config.flink_submissions);
         let reason = format!(
             "waiting for a submission permit on node {node}: other runs have not submitted their jobs yet \
              (engine.flink.submissions = {limit})"
@@ -226,8 +226,8 @@ impl<'a> Submission<'a> {
                     let run = async move {
                         let _until_uploaded = files;
                         flink.cluster.run_jar(&jar, &request).await.map_err(|error| match error {
-                            ClusterError::Refused { status, text } => {
-                                ClusterError::Refused { status, text: mask.apply(&text) }
+                            ClusterError::Rejected { status, text } => {
+                                ClusterError::Rejected { status, text: mask.apply(&text) }
                             }
                             other => other,
                         })
@@ -257,7 +257,7 @@ impl<'a> Submission<'a> {
                 Err(halt) => return halt,
             },
             Submitted::JobManager(Ok(())) => failure(ExitClass::NoJob, NO_JOB.to_owned()),
-            Submitted::JobManager(Err(ClusterError::Refused { text, .. })) => refused(text),
+            Submitted::JobManager(Err(ClusterError::Rejected { text, .. })) => rejection_exit(text),
             // Limit the retries: a main() that terminates its JobManager would terminate each new one.
             Submitted::JobManager(Err(error)) => failure(ExitClass::NoAnswer, error.to_string()),
         };
@@ -277,7 +277,7 @@ impl<'a> Submission<'a> {
         dir: &AttemptDir,
         exit: Option<ExitRecord>,
     ) -> Result<Exit, StopReason> {
-        let node = &self.owner.host.options.name;
+        let node = &self.owner.node.options.name;
         let Some(exit) = exit.filter(|exit| !lost_its_container(Some(exit))) else {
             let text =
                 format!("node {node} lost its lease during the submission, or the job guard was killed");

@@ -86,7 +86,7 @@ pub(super) async fn describe_job_manager(cluster: &Cluster) -> String {
 
 /// Reads from the store, because the watch cache has only this node's jobs.
 async fn missing(owner: &Owner, job: &Job, present: &[String]) -> Vec<TaskManagerRow> {
-    let view = View::load(&*owner.host.kv, TaskManagerRow::scope(&owner.id, job)).await;
+    let view = View::load(&*owner.node.kv, TaskManagerRow::scope(&owner.id, job)).await;
     let rows = view.map(|view| TaskManagerRow::all(&view, &owner.id, job)).unwrap_or_default();
     rows.into_iter().filter(|row| !present.contains(&row.name)).collect()
 }
@@ -94,7 +94,7 @@ async fn missing(owner: &Owner, job: &Job, present: &[String]) -> Vec<TaskManage
 /// A TaskManager that started long ago is missing for another reason, such as a new JobManager.
 fn recent_failure(owner: &Owner, row: &TaskManagerRow) -> Option<String> {
     let age_ms = now_ms().saturating_sub(row.started_at_ms);
-    let is_starting = u128::from(age_ms) < owner.host.options.host.flink_start_timeout.as_millis();
+    let is_starting = u128::from(age_ms) < owner.node.options.config.flink_start_timeout.as_millis();
     if !is_starting && row.state == JobState::Running {
         return None;
     }

@@ -102,7 +102,7 @@ pub(in crate::job) struct Watchdog<'a> {
 
 impl<'a> Watchdog<'a> {
     pub(crate) fn new(owner: &'a Owner) -> Self {
-        let options = &owner.host.options.host;
+        let options = &owner.node.options.config;
         let deadline = Deadline {
             start_timeout: options.flink_start_timeout,
             unresponsive_after: options.flink_unresponsive_after,
@@ -155,7 +155,7 @@ impl<'a> Watchdog<'a> {
         let (reason, ran) = tokio::select! {
             hung = watch => hung,
             // Only a client with configured addresses stops following.
-            () = flink_leader::follow(&*self.owner.host.kv, &cluster) => std::future::pending().await,
+            () = flink_leader::follow(&*self.owner.node.kv, &cluster) => std::future::pending().await,
         };
         tracing::warn!(reason, "killing an unresponsive TaskManager");
         let exit = failure(ExitClass::Unresponsive, format!("the TaskManager {reason}"));
@@ -184,7 +184,7 @@ async fn probe_round(
 
 /// A read would not do: a store that is out of space serves reads, but elects no JobManager.
 async fn store_grants_leases(owner: &Owner) -> bool {
-    let granted = timeout(STORE_TIMEOUT, owner.host.kv.lease_grant(0, STORE_TIMEOUT)).await;
+    let granted = timeout(STORE_TIMEOUT, owner.node.kv.lease_grant(0, STORE_TIMEOUT)).await;
     matches!(granted, Ok(Ok(_)))
 }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kv_client::{Snapshot, TypedKey};
 use kv_types::{Event, EventKind, KeyRange, KeyValue, Revision};
 use records::View;
-use records::keys::{CopyKey, JobCancelKey, JobKey, JobOwnerKey, PinKey, UnitKey};
+use records::keys::{CopyKey, JobCancelKey, JobKey, JobOwnerKey, PackageKey, PinKey};
 
 use crate::reread::Changed;
 
@@ -21,7 +21,7 @@ impl Cached {
     pub(crate) fn new(shared: &Snapshot) -> Self {
         let read = [JobKey::PREFIX, JobOwnerKey::PREFIX, JobCancelKey::PREFIX, PinKey::PREFIX];
         let covers = shared.covers().iter().cloned().chain(read.map(KeyRange::prefix)).collect();
-        let tracked = [UnitKey::PREFIX, CopyKey::PREFIX].map(KeyRange::prefix).into();
+        let tracked = [PackageKey::PREFIX, CopyKey::PREFIX].map(KeyRange::prefix).into();
         let keys = Snapshot::new(0, covers, shared.iter().cloned()).with_partial(tracked);
         Self { keys, revision: shared.revision() }
     }

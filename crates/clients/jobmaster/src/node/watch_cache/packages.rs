@@ -10,10 +10,10 @@ use bytes::Bytes;
 use kv_client::{Kv, KvError, TypedKey};
 use kv_types::limits::MAX_TXN_OPS;
 use kv_types::{Event, KeyRange, KeyValue};
-use records::keys::{CopyKey, JobKey, UnitKey};
+use records::keys::{CopyKey, JobKey, PackageKey};
 use records::packages::{notice_key, noticed_package, shared_notice_key};
-use records::record::{PackageRef, Unit};
-use records::{Changes, JobId, Rejection, UnitId, View};
+use records::record::{Package, PackageRef};
+use records::{Changes, JobId, PackageId, Rejection, View};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -28,14 +28,14 @@ const PACKAGES_PER_READ: usize = MAX_TXN_OPS / 2;
 /// The packages in a node's watch cache.
 pub(super) struct OwnPackages {
     node: String,
-    held: BTreeSet<UnitId>,
+    held: BTreeSet<PackageId>,
     /// Packages to read, which may or may not concern this node.
-    stale: BTreeSet<UnitId>,
+    stale: BTreeSet<PackageId>,
     jobs: Changes<JobKey>,
     /// The packages of each of this node's jobs.
     needed: BTreeMap<JobId, Vec<PackageRef>>,
     /// Until when each package is held that a task has asked for.
-    requested: BTreeMap<UnitId, Instant>,
+    requested: BTreeMap<PackageId, Instant>,
     waiting: Vec<oneshot::Sender<()>>,
     recheck_at: Instant,
 }
@@ -71,7 +71,7 @@ impl OwnPackages {
     /// Fills a new `cached`, which has the jobs already, with this node's packages. It reads every package once.
     pub(crate) async fn load(&mut self, kv: &dyn Kv, cached: &mut Cached) -> Result<(), KvError> {
         self.mark_all_stale();
-        let mut pages = Pages::keys(UnitKey::PREFIX, PACKAGES_PER_READ);
+        let mut pages = Pages::keys(PackageKey::PREFIX, PACKAGES_PER_READ);
         while let Some(page) = pages.next(kv).await? {
             self.stale.extend(page.iter().filter_map(|kv| package_of(kv)));
             self.refresh(kv, cached).await?;
@@ -84,9 +84,9 @@ impl OwnPackages {
         self.stale.extend(noticed_package(&event.kv));
     }
 
-    pub(crate) fn request(&mut self, (unit, done): Reread) {
-        self.requested.insert(unit.clone(), Instant::now() + REQUESTED_PACKAGE_KEPT);
-        self.stale.insert(unit);
+    pub(crate) fn request(&mut self, (package, done): Reread) {
+        self.requested.insert(package.clone(), Instant::now() + REQUESTED_PACKAGE_KEPT);
+        self.stale.insert(package);
         self.waiting.push(done);
     }
 
@@ -108,21 +108,21 @@ impl OwnPackages {
     pub(crate) async fn refresh(&mut self, kv: &dyn Kv, cached: &mut Cached) -> Result<(), KvError> {
         self.note_jobs(&cached.view());
         while !self.stale.is_empty() {
-            let units: Vec<UnitId> = self.stale.iter().take(PACKAGES_PER_READ).cloned().collect();
-            let keys: Vec<Bytes> = units.iter().flat_map(|unit| self.keys_of(unit)).collect();
+            let packages: Vec<PackageId> = self.stale.iter().take(PACKAGES_PER_READ).cloned().collect();
+            let keys: Vec<Bytes> = packages.iter().flat_map(|package| self.keys_of(package)).collect();
             let known = keys.iter().map(|key| (key.clone(), cached.mod_revision(key))).collect();
             let changed = reread(kv, known).await?;
             keys.iter().for_each(|key| cached.track(key));
             cached.apply(changed);
             let view = cached.view();
-            for unit in units {
-                self.stale.remove(&unit);
+            for package in packages {
+                self.stale.remove(&package);
                 // An unreadable record is held until it is repaired, because it may name this node.
-                if self.is_own(&view, &unit).unwrap_or(true) {
-                    self.held.insert(unit);
+                if self.is_own(&view, &package).unwrap_or(true) {
+                    self.held.insert(package);
                 } else {
-                    self.held.remove(&unit);
-                    self.keys_of(&unit).iter().for_each(|key| cached.untrack(key));
+                    self.held.remove(&package);
+                    self.keys_of(&package).iter().for_each(|key| cached.untrack(key));
                 }
             }
         }
@@ -135,8 +135,8 @@ impl OwnPackages {
             match record {
                 Ok(Some(record)) => {
                     let packages: Vec<PackageRef> = record.packages().cloned().collect();
-                    let is_cached = |package: &PackageRef| matches!(view.get(&UnitKey::new(&package.unit)), Ok(Some(found)) if found.op == package.op);
-                    self.stale.extend(packages.iter().filter(|it| !is_cached(it)).map(|it| it.unit.clone()));
+                    let is_cached = |package: &PackageRef| matches!(view.get(&PackageKey::new(&package.id)), Ok(Some(found)) if found.op == package.op);
+                    self.stale.extend(packages.iter().filter(|it| !is_cached(it)).map(|it| it.id.clone()));
                     self.needed.insert(job, packages);
                 }
                 Ok(None) => drop(self.needed.remove(&job)),
@@ -146,22 +146,22 @@ impl OwnPackages {
         }
     }
 
-    fn is_own(&self, view: &View, unit: &UnitId) -> Result<bool, Rejection> {
-        Ok(view.created_at(&CopyKey::new(unit, &self.node))?.is_some()
-            || self.requested.contains_key(unit)
-            || self.needed.values().flatten().any(|package| package.unit == *unit)
-            || view.get(&UnitKey::new(unit))?.is_some_and(|found| self.is_named_in(&found)))
+    fn is_own(&self, view: &View, package_id: &PackageId) -> Result<bool, Rejection> {
+        Ok(view.created_at(&CopyKey::new(package_id, &self.node))?.is_some()
+            || self.requested.contains_key(package_id)
+            || self.needed.values().flatten().any(|package| package.id == *package_id)
+            || view.get(&PackageKey::new(package_id))?.is_some_and(|found| self.is_named_in(&found)))
     }
 
-    fn is_named_in(&self, unit: &Unit) -> bool {
-        unit.coordinator.node == self.node || unit.targets.contains(&self.node)
+    fn is_named_in(&self, package: &Package) -> bool {
+        package.coordinator.node == self.node || package.targets.contains(&self.node)
     }
 
-    fn keys_of(&self, unit: &UnitId) -> [Bytes; 2] {
-        [UnitKey::new(unit).encode(), CopyKey::new(unit, &self.node).encode()].map(Bytes::from)
+    fn keys_of(&self, package: &PackageId) -> [Bytes; 2] {
+        [PackageKey::new(package).encode(), CopyKey::new(package, &self.node).encode()].map(Bytes::from)
     }
 }
 
-fn package_of(kv: &KeyValue) -> Option<UnitId> {
-    Some(UnitKey::decode(std::str::from_utf8(&kv.key).ok()?)?.unit)
+fn package_of(kv: &KeyValue) -> Option<PackageId> {
+    Some(PackageKey::decode(std::str::from_utf8(&kv.key).ok()?)?.package)
 }

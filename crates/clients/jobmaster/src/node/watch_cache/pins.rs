@@ -5,17 +5,17 @@ use std::collections::BTreeSet;
 use kv_client::{Kv, KvError, TypedKey};
 use kv_types::limits::MAX_TXN_OPS;
 use kv_types::{KeyRange, Op, OpReply, RangeRequest, Txn};
-use records::keys::{PinKey, UnitKey, below};
-use records::record::UnitState;
-use records::{Changes, UnitId};
+use records::keys::{PackageKey, PinKey, below};
+use records::record::PackageState;
+use records::{Changes, PackageId};
 
 use super::cached::Cached;
 
 /// The packages that are REMOVING.
 #[derive(Default)]
 pub(super) struct Removals {
-    units: Changes<UnitKey>,
-    removing: BTreeSet<UnitId>,
+    packages: Changes<PackageKey>,
+    removing: BTreeSet<PackageId>,
 }
 
 impl Removals {
@@ -26,11 +26,11 @@ impl Removals {
     /// Replaces the pins in `cached` with the current ones.
     pub(crate) async fn refresh(&mut self, kv: &dyn Kv, cached: &mut Cached) -> Result<(), KvError> {
         let view = cached.view();
-        for (UnitKey { unit }, record) in self.units.since(&view) {
-            if matches!(record, Ok(Some(record)) if record.state == UnitState::Removing) {
-                self.removing.insert(unit);
+        for (PackageKey { package }, record) in self.packages.since(&view) {
+            if matches!(record, Ok(Some(record)) if record.state == PackageState::Removing) {
+                self.removing.insert(package);
             } else {
-                self.removing.remove(&unit);
+                self.removing.remove(&package);
             }
         }
         let reads: Vec<Op> = self.removing.iter().map(first_pin).collect();
@@ -52,7 +52,7 @@ impl Removals {
     }
 }
 
-fn first_pin(unit: &UnitId) -> Op {
-    let range = KeyRange::prefix(below(PinKey::PREFIX, unit));
+fn first_pin(package: &PackageId) -> Op {
+    let range = KeyRange::prefix(below(PinKey::PREFIX, package));
     Op::Range(RangeRequest { range, limit: 1, ..RangeRequest::default() })
 }

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use kv_client::MemKv;
 use kv_types::{Op, Txn};
-use records::keys::{CopyKey, JobAssignedKey, JobKey, JobOwnerKey, UnitKey};
-use records::record::{PackageRef, UnitState};
-use records::{JobId, UnitId};
+use records::keys::{CopyKey, JobAssignedKey, JobKey, JobOwnerKey, PackageKey};
+use records::record::{PackageRef, PackageState};
+use records::{JobId, PackageId};
 use serde_json::json;
 
 use super::*;
@@ -20,7 +20,7 @@ fn id(number: u128) -> JobId {
 
 /// Returns a write of a job that is placed on `node`.
 fn job(number: u128, node: &str, state: &str) -> Op {
-    let program = PackageRef { unit: UnitId::new("p", "1").unwrap(), op: "op".into() };
+    let program = PackageRef { id: PackageId::new("p", "1").unwrap(), op: "op".into() };
     let record = json!({
         "v": 1, "trigger": "t", "state": state, "admitted_at_ms": 0,
         "spec": { "name": "Main", "program": program, "jar_file": "a.jar", "parallelism": 1 },
@@ -92,8 +92,8 @@ async fn a_view_has_exactly_the_jobs_of_this_node() {
     }
 }
 
-fn package_key(name: &str) -> UnitKey {
-    UnitKey::new(&UnitId::new(name, "1").unwrap())
+fn package_key(name: &str) -> PackageKey {
+    PackageKey::new(&PackageId::new(name, "1").unwrap())
 }
 
 /// Returns a write of a package without a notice.
@@ -106,7 +106,7 @@ fn package(name: &str, target: &str, state: &str) -> Op {
 }
 
 fn packages_in(view: &View) -> Vec<String> {
-    view.all::<UnitKey>().unwrap().into_iter().map(|(key, _)| key.unit.name).collect()
+    view.all::<PackageKey>().unwrap().into_iter().map(|(key, _)| key.package.name).collect()
 }
 
 async fn until(views: &mut watch::Receiver<View>, limit: Duration, is_expected: impl FnMut(&View) -> bool) {
@@ -117,7 +117,7 @@ async fn until(views: &mut watch::Receiver<View>, limit: Duration, is_expected: 
 async fn a_view_has_exactly_the_packages_of_this_node_and_misses_no_removal() {
     let (kv, shutdown) = (MemKv::new(), Shutdown::new());
     // Node `a` is the target of one package, has fetched another, and runs a job that uses `p`.
-    let copy = Op::put(CopyKey::new(&package_key("fetched").unit, &"a".into()).encode(), "{}");
+    let copy = Op::put(CopyKey::new(&package_key("fetched").package, &"a".into()).encode(), "{}");
     write(&kv, vec![package("target", "a", "READY"), package("fetched", "b", "READY"), copy]);
     write(&kv, vec![package("p", "b", "READY"), job(1, "a", "RUNNING"), entry(1, "a")]);
     // Add more packages of other nodes than fit in one page of a read.
@@ -128,13 +128,13 @@ async fn a_view_has_exactly_the_packages_of_this_node_and_misses_no_removal() {
     assert!(view.get(&package_key("foreign0")).is_err(), "an uncached package must not appear to be removed");
 
     // An explicit read adds a package to the cache.
-    rereads.read(&package_key("foreign0").unit).await;
+    rereads.read(&package_key("foreign0").package).await;
     assert_eq!(packages_in(&views.borrow()), ["fetched", "foreign0", "p", "target"]);
 
     // The periodic recheck finds a removal that had no notice, and drops the packages that are no longer needed.
     write(&kv, vec![package("fetched", "b", "PURGING"), job(1, "a", "FINISHED")]);
     let is_purging =
-        |view: &View| view.get(&package_key("fetched")).unwrap().unwrap().state == UnitState::Purging;
+        |view: &View| view.get(&package_key("fetched")).unwrap().unwrap().state == PackageState::Purging;
     until(&mut views, IDLE_RECHECK_EVERY * 2, is_purging).await;
     until(&mut views, Duration::from_secs(90), |view| packages_in(view) == ["fetched", "target"]).await;
     shutdown.begin();

@@ -21,10 +21,10 @@ use client_runtime::reconciler::{Round, skip_unreadable};
 use client_runtime::session::ActiveSession;
 use kv_client::{Stored, TypedKey};
 use package_files::{DiskState, OnDisk};
-use records::keys::{CopyKey, NodeKey, PinKey, UnitKey, below};
+use records::keys::{CopyKey, NodeKey, PackageKey, PinKey, below};
 use records::packages::{ASSIGNED, drains, is_stranded};
-use records::record::{Copy, CopyState, PackageRef, Unit, UnitOrigin, UnitState};
-use records::{Changes, Class, Parsed, Rejection, UnitId, View, mod_revision, nodes};
+use records::record::{Copy, CopyState, Package, PackageOrigin, PackageRef, PackageState};
+use records::{Changes, Class, PackageId, Parsed, Rejection, View, mod_revision, nodes};
 use server_runtime::RoundReport;
 use server_runtime::rounds::RoundRecorder;
 use tokio::task::JoinSet;
@@ -37,7 +37,7 @@ use crate::packages::operation::FIRST_EPOCH;
 use crate::packages::register::target::is_due;
 use crate::packages::repair::quick_damage;
 use crate::packages::standby::is_standby;
-use crate::state::Host;
+use crate::state::NodeState;
 
 /// The agent's name among the reconcilers.
 const NAME: &str = "package-agent";
@@ -51,18 +51,18 @@ struct LocalCopy {
 
 /// Reconciles the packages on disk with the records, for the duration of one session.
 pub(crate) struct PackageAgent {
-    host: Arc<Host>,
+    node: Arc<NodeState>,
     session: ActiveSession,
     /// The copies on disk, by package.
-    disk: BTreeMap<UnitId, LocalCopy>,
+    disk: BTreeMap<PackageId, LocalCopy>,
     scanned_at: Option<Instant>,
     /// The packages to look up on disk and to examine in the next round. A node may have thousands of others.
-    touched: BTreeSet<UnitId>,
+    touched: BTreeSet<PackageId>,
     /// When the files of every copy are checked next.
     check_at: Instant,
     /// Packages that failed that check and have no task yet.
-    damaged: HashSet<UnitId>,
-    units: Parsed<UnitKey>,
+    damaged: HashSet<PackageId>,
+    packages: Parsed<PackageKey>,
     copies: Changes<CopyKey>,
     pins: Changes<PinKey>,
     nodes: Changes<NodeKey>,
@@ -76,17 +76,17 @@ pub(crate) struct PackageAgent {
 
 impl PackageAgent {
     /// Creates an agent whose first round examines all packages.
-    pub(crate) fn new(host: Arc<Host>, session: ActiveSession) -> Self {
+    pub(crate) fn new(node: Arc<NodeState>, session: ActiveSession) -> Self {
         Self {
-            rounds: host.rounds.of(NAME),
-            host,
+            rounds: node.rounds.of(NAME),
+            node,
             session,
             disk: BTreeMap::new(),
             scanned_at: None,
             touched: BTreeSet::new(),
             check_at: Instant::now() + RESCAN_EVERY,
             damaged: HashSet::new(),
-            units: Parsed::default(),
+            packages: Parsed::default(),
             copies: Changes::default(),
             pins: Changes::default(),
             nodes: Changes::default(),
@@ -99,7 +99,7 @@ impl PackageAgent {
     /// Runs until the session is lost.
     pub(crate) async fn run(mut self) {
         let mut tasks: JoinSet<(Task, Outcome)> = JoinSet::new();
-        let mut views = self.host.views.clone();
+        let mut views = self.node.views.clone();
         let lost = self.session.lost.clone();
         loop {
             let view = views.borrow_and_update().clone();
@@ -113,8 +113,8 @@ impl PackageAgent {
             tokio::select! {
                 () = lost.cancelled() => break,
                 changed = views.changed() => if changed.is_err() { break },
-                () = self.host.gates.changed() => self.all_due = true,
-                () = self.host.disk_changed.notified() => self.note_disk_change(),
+                () = self.node.usage_counts.changed() => self.all_due = true,
+                () = self.node.disk_changed.notified() => self.note_disk_change(),
                 () = sleep_until(self.check_at) => self.check_copies().await,
                 Some(done) = tasks.join_next() => self.finished(done),
             }
@@ -123,7 +123,7 @@ impl PackageAgent {
     }
 
     fn note_disk_change(&mut self) {
-        let touched = std::mem::take(&mut *self.host.touched.lock());
+        let touched = std::mem::take(&mut *self.node.touched.lock());
         if touched.is_empty() {
             self.scanned_at = None;
         }
@@ -134,9 +134,9 @@ impl PackageAgent {
     async fn check_copies(&mut self) {
         self.damaged.clear();
         self.retries.prune();
-        for unit in self.disk.keys() {
-            if quick_damage(&self.host, unit).await.is_some() {
-                self.damaged.insert(unit.clone());
+        for package in self.disk.keys() {
+            if quick_damage(&self.node, package).await.is_some() {
+                self.damaged.insert(package.clone());
             }
         }
         (self.scanned_at, self.check_at) = (None, Instant::now() + RESCAN_EVERY);
@@ -150,15 +150,15 @@ impl PackageAgent {
             self.rounds.finished(&RoundReport::default(), Some(text));
             return;
         };
-        let PackageRef { unit, op } = task.package();
-        self.touched.insert(unit.clone());
+        let PackageRef { id: package, op } = task.package();
+        self.touched.insert(package.clone());
         if task.leaves_something() {
-            self.host.leftovers.notify_one();
+            self.node.leftovers.notify_one();
         }
         let mut did = RoundReport::default();
         did.add(task.kind(), u64::from(outcome == Outcome::Done));
         let error = match &outcome {
-            Outcome::Failed(reason) => Some(format!("{} {}: {reason}", task.kind(), task.package().unit)),
+            Outcome::Failed(reason) => Some(format!("{} {}: {reason}", task.kind(), task.package().id)),
             Outcome::Done | Outcome::MovedOn | Outcome::NotYet => None,
         };
         self.rounds.finished(&did, error.as_deref());
@@ -170,10 +170,10 @@ impl PackageAgent {
         if matches!(outcome, Outcome::Failed(_) | Outcome::NotYet) {
             let retry_at = self.retries.after_failure(op, phase);
             // Wake the agent when the backoff has passed.
-            let (host, unit) = (self.host.clone(), unit.clone());
+            let (node, package) = (self.node.clone(), package.clone());
             tokio::spawn(async move {
                 sleep_until(retry_at).await;
-                host.wake_package_agent(&unit);
+                node.wake_package_agent(&package);
             });
         }
     }
@@ -185,7 +185,7 @@ impl PackageAgent {
             return Ok(());
         }
         self.all_due = true;
-        match self.host.on_disk(package_files::PackageStore::list).await {
+        match self.node.on_disk(package_files::PackageStore::list).await {
             Ok(found) => {
                 self.disk = found.into_iter().filter_map(local_copy).collect();
                 self.scanned_at = Some(Instant::now());
@@ -199,14 +199,14 @@ impl PackageAgent {
     }
 
     async fn look_up_touched(&mut self) {
-        for unit in &self.touched {
-            let UnitId { name, version } = unit.clone();
-            match self.host.on_disk(move |store| store.installed(&name, &version)).await {
+        for package in &self.touched {
+            let PackageId { name, version } = package.clone();
+            match self.node.on_disk(move |store| store.installed(&name, &version)).await {
                 Ok(Some(found)) => self
                     .disk
-                    .insert(unit.clone(), LocalCopy { tentative: found.is_tentative(), op: found.op }),
+                    .insert(package.clone(), LocalCopy { tentative: found.is_tentative(), op: found.op }),
                 // As in a listing, a directory with an unreadable descriptor is not a copy.
-                Ok(None) | Err(_) => self.disk.remove(unit),
+                Ok(None) | Err(_) => self.disk.remove(package),
             };
         }
     }
@@ -223,16 +223,17 @@ impl PackageAgent {
         })?;
         for task in todo {
             let package = task.package();
-            let phase = self.units.get(&UnitKey::new(&package.unit)).map(|unit| Phase::of(unit));
+            let phase =
+                self.packages.get(&PackageKey::new(&package.id)).map(|package_id| Phase::of(package_id));
             if self.retries.is_waiting(&package.op, phase.as_ref()) || self.busy.contains_key(package) {
                 continue;
             }
             self.busy.insert(package.clone(), phase);
-            self.damaged.remove(&task.package().unit);
-            let (host, session) = (self.host.clone(), self.session.clone());
+            self.damaged.remove(&task.package().id);
+            let (node, session) = (self.node.clone(), self.session.clone());
             tasks.spawn(async move {
-                let outcome = execute(&host, &session, &task).await;
-                host.rereads.read(&task.package().unit).await;
+                let outcome = execute(&node, &session, &task).await;
+                node.rereads.read(&task.package().id).await;
                 (task, outcome)
             });
         }
@@ -241,20 +242,21 @@ impl PackageAgent {
 
     /// Returns the packages with a change that can require a task. The view has the first pin of each package that is
     /// being removed, and only the removal of that pin can allow a deletion.
-    fn changed(&mut self, view: &View) -> BTreeSet<UnitId> {
-        let mut changed: BTreeSet<UnitId> = self.units.update(view).into_iter().map(|key| key.unit).collect();
-        if changed.iter().any(|unit| self.units.get(&UnitKey::new(unit)).is_none()) {
-            self.host.leftovers.notify_one();
+    fn changed(&mut self, view: &View) -> BTreeSet<PackageId> {
+        let mut changed: BTreeSet<PackageId> =
+            self.packages.update(view).into_iter().map(|key| key.package).collect();
+        if changed.iter().any(|package| self.packages.get(&PackageKey::new(package)).is_none()) {
+            self.node.leftovers.notify_one();
         }
         for (key, row) in self.copies.since(view) {
             // A dispatcher assigns a failed copy again when there is a new source.
             if let Some(row) = row.ok().flatten().filter(|row| row.incarnation == ASSIGNED) {
                 self.retries.reset(&row.op);
             }
-            changed.insert(key.unit);
+            changed.insert(key.package);
         }
         let unpinned = self.pins.keys_since(view).into_iter().filter(|(_, is_there)| !is_there);
-        changed.extend(unpinned.map(|(key, _)| key.unit));
+        changed.extend(unpinned.map(|(key, _)| key.package));
         // When a node disappears, this node may have to take over its creates.
         self.all_due |= self.nodes.keys_since(view).iter().any(|(_, is_there)| !is_there);
         changed
@@ -263,10 +265,10 @@ impl PackageAgent {
     fn todo(&mut self, view: &View, did: &mut RoundReport) -> Result<Vec<Task>, Rejection> {
         let mut changed = self.changed(view);
         changed.append(&mut self.touched);
-        skip_unreadable(did, &self.units);
+        skip_unreadable(did, &self.packages);
         let mut todo = Vec::new();
         // One package's unreadable records must not block the others.
-        let mut examine = |key: &UnitKey, unit: &Unit| match self.todo_for(view, key, unit) {
+        let mut examine = |key: &PackageKey, package: &Package| match self.todo_for(view, key, package) {
             Ok(task) => {
                 todo.extend(task);
                 Ok(())
@@ -278,80 +280,90 @@ impl PackageAgent {
             Err(rejection) => Err(rejection),
         };
         if !self.all_due {
-            for unit in &changed {
-                let key = UnitKey::new(unit);
-                if let Some(unit) = self.units.get(&key) {
-                    examine(&key, unit)?;
+            for package in &changed {
+                let key = PackageKey::new(package);
+                if let Some(package) = self.packages.get(&key) {
+                    examine(&key, package)?;
                 }
             }
-            todo.extend(changed.iter().filter_map(|unit| self.orphan(view, unit)));
+            todo.extend(changed.iter().filter_map(|package| self.orphan(view, package)));
             did.in_part();
             return Ok(todo);
         }
-        for (key, unit) in self.units.iter() {
-            examine(key, unit)?;
+        for (key, package) in self.packages.iter() {
+            examine(key, package)?;
         }
-        todo.extend(self.disk.keys().filter_map(|unit| self.orphan(view, unit)));
-        let asked_for = |unit: &Unit| matches!(unit.state, UnitState::Creating | UnitState::Purging);
-        let units = || self.units.iter().map(|(_, unit)| unit).filter(|unit| asked_for(unit));
-        self.host.inspections.retain(|op| units().any(|unit| unit.op == op));
+        todo.extend(self.disk.keys().filter_map(|package| self.orphan(view, package)));
+        let asked_for =
+            |package: &Package| matches!(package.state, PackageState::Creating | PackageState::Purging);
+        let packages =
+            || self.packages.iter().map(|(_, package)| package).filter(|package| asked_for(package));
+        self.node.inspections.retain(|op| packages().any(|package| package.op == op));
         self.all_due = false;
         Ok(todo)
     }
 
     /// Returns the task for a copy on disk whose operation the watch cache lacks.
-    fn orphan(&self, view: &View, unit: &UnitId) -> Option<Task> {
-        let (key, LocalCopy { op, .. }) = (UnitKey::new(unit), self.disk.get(unit)?);
-        let found = self.units.get(&key);
+    fn orphan(&self, view: &View, package: &PackageId) -> Option<Task> {
+        let (key, LocalCopy { op, .. }) = (PackageKey::new(package), self.disk.get(package)?);
+        let found = self.packages.get(&key);
         // A record that exists but is unreadable may describe this copy.
         let unreadable = found.is_none() && mod_revision(view, &key) != 0;
         let known = unreadable || found.is_some_and(|found| found.op == *op);
-        (!known && self.host.gates.count(op) == 0)
-            .then(|| Task::Forget(PackageRef { unit: unit.clone(), op: op.clone() }))
+        (!known && self.node.usage_counts.count(op) == 0)
+            .then(|| Task::Forget(PackageRef { id: package.clone(), op: op.clone() }))
     }
 
-    fn todo_for(&self, view: &View, key: &UnitKey, unit: &Unit) -> Result<Option<Task>, Rejection> {
+    fn todo_for(
+        &self,
+        view: &View,
+        key: &PackageKey,
+        package_record: &Package,
+    ) -> Result<Option<Task>, Rejection> {
         let me = &self.session.me;
-        let package = PackageRef { unit: key.unit.clone(), op: unit.op.clone() };
-        if is_stranded(unit, me, |op| self.host.creates.count(op) > 0) {
-            return Ok(Some(Task::Abort(package, unit.epoch, unit.request.clone())));
+        let package = PackageRef { id: key.package.clone(), op: package_record.op.clone() };
+        if is_stranded(package_record, me, |op| self.node.creates.count(op) > 0) {
+            return Ok(Some(Task::Abort(package, package_record.epoch, package_record.request.clone())));
         }
-        let row_key = CopyKey::new(&key.unit, &me.node);
+        let row_key = CopyKey::new(&key.package, &me.node);
         if view.is_damaged(&row_key)? {
             return Ok(Some(Task::Ensure(package)));
         }
-        let row: Option<Stored<Copy>> = view.get(&row_key)?.filter(|row| row.op == unit.op);
-        let disk = self.disk.get(&package.unit).filter(|here| here.op == package.op);
+        let row: Option<Stored<Copy>> = view.get(&row_key)?.filter(|row| row.op == package_record.op);
+        let disk = self.disk.get(&package.id).filter(|here| here.op == package.op);
         let here = disk.is_some();
-        let target = unit.targets.contains(&me.node);
+        let target = package_record.targets.contains(&me.node);
         // Only this incarnation's report counts. A copy that an earlier one reported must be reported again.
         let mine = row.as_ref().filter(|row| row.incarnation == me.incarnation);
         let reported = mine.map(|row| row.state);
-        Ok(match unit.state {
-            UnitState::Creating if unit.origin == UnitOrigin::Register => {
-                let due = is_due(unit, mine.map(|row| (row.state, row.digest.is_some())));
+        Ok(match package_record.state {
+            PackageState::Creating if package_record.origin == PackageOrigin::Register => {
+                let due = is_due(package_record, mine.map(|row| (row.state, row.digest.is_some())));
                 (target && due).then_some(Task::TakePart(package))
             }
-            UnitState::Creating if is_standby(view, unit, me)? => Some(Task::Ensure(package)),
-            UnitState::Creating => {
-                let known = unit.manifest.is_some() && !unit.uploading && unit.coordinator != *me;
-                let is_lost = || Ok::<_, Rejection>(!nodes::is_alive(view, &unit.coordinator)?);
+            PackageState::Creating if is_standby(view, package_record, me)? => Some(Task::Ensure(package)),
+            PackageState::Creating => {
+                let known = package_record.manifest.is_some()
+                    && !package_record.uploading
+                    && package_record.coordinator != *me;
+                let is_lost = || Ok::<_, Rejection>(!nodes::is_alive(view, &package_record.coordinator)?);
                 if known && reported == Some(CopyState::Present) && is_lost()? {
                     return Ok(Some(Task::TakeOver(package)));
                 }
                 // A takeover interrupts the fetches, and leaves their records as they are.
-                let is_interrupted = unit.epoch > FIRST_EPOCH && reported == Some(CopyState::Fetching);
+                let is_interrupted =
+                    package_record.epoch > FIRST_EPOCH && reported == Some(CopyState::Fetching);
                 (known && target && (reported.is_none() || is_interrupted)).then_some(Task::Ensure(package))
             }
-            UnitState::Ready => match reported {
-                Some(CopyState::Present) if !here || self.damaged.contains(&key.unit) => {
+            PackageState::Ready => match reported {
+                Some(CopyState::Present) if !here || self.damaged.contains(&key.package) => {
                     Some(Task::Ensure(package))
                 }
                 Some(CopyState::Present) => {
                     disk.is_some_and(|here| here.tentative).then_some(Task::Confirm(package))
                 }
                 // The copy is damaged but in use. The end of the use wakes the agent.
-                Some(CopyState::Corrupt) if self.host.gates.running(&package.op) > 0 => None,
+                Some(CopyState::Corrupt) if self.node.usage_counts.running(&package.op) > 0 => None,
                 // This includes FETCHING, because the fetch may have been abandoned. If it has not, the task waits for
                 // its lock.
                 Some(_) => Some(Task::Ensure(package)),
@@ -360,13 +372,13 @@ impl PackageAgent {
                 }
                 None => (row.is_some() || here || target).then_some(Task::Ensure(package)),
             },
-            UnitState::Removing | UnitState::Purging => {
+            PackageState::Removing | PackageState::Purging => {
                 if row.is_none() && !here {
                     return Ok(None);
                 }
-                let running = self.host.gates.count(&package.op);
-                let pins = view.under::<PinKey>(&below(PinKey::PREFIX, &package.unit))?;
-                let pinned = pins.first().filter(|_| unit.state == UnitState::Removing);
+                let running = self.node.usage_counts.count(&package.op);
+                let pins = view.under::<PinKey>(&below(PinKey::PREFIX, &package.id))?;
+                let pinned = pins.first().filter(|_| package_record.state == PackageState::Removing);
                 if running == 0 && pinned.is_none() {
                     return Ok(Some(Task::Drop(package)));
                 }
@@ -382,10 +394,10 @@ impl PackageAgent {
     }
 }
 
-fn local_copy(found: OnDisk) -> Option<(UnitId, LocalCopy)> {
+fn local_copy(found: OnDisk) -> Option<(PackageId, LocalCopy)> {
     match found.state {
         DiskState::Published { op, tentative, .. } => {
-            Some((UnitId::new(&found.name, &found.version).ok()?, LocalCopy { op, tentative }))
+            Some((PackageId::new(&found.name, &found.version).ok()?, LocalCopy { op, tentative }))
         }
         DiskState::Unregistered => None,
     }

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use records::record::{Unit, UnitState};
+use records::record::{Package, PackageState};
 use retry_policy::Backoff;
 use tokio::time::Instant;
 
@@ -19,13 +19,13 @@ pub(super) struct Phase {
 }
 
 impl Phase {
-    pub(super) fn of(unit: &Unit) -> Self {
+    pub(super) fn of(package: &Package) -> Self {
         Self {
-            epoch: unit.epoch,
-            uploading: unit.uploading,
-            aborted: unit.aborted,
-            is_removed: unit.state >= UnitState::Removing,
-            manifest: unit.manifest.clone(),
+            epoch: package.epoch,
+            uploading: package.uploading,
+            aborted: package.aborted,
+            is_removed: package.state >= PackageState::Removing,
+            manifest: package.manifest.clone(),
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::packages::copy::{EnsureError, Requester, drop_copy, ensure, forget, r
 use crate::packages::deploy::take_over;
 use crate::packages::register::target::{confirm, take_part};
 use crate::packages::standby::{follow_upload, stands_by};
-use crate::state::Host;
+use crate::state::NodeState;
 
 /// One step of the package agent for one package.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -93,48 +93,49 @@ pub(crate) enum Outcome {
 }
 
 /// Executes one task, and logs its failure.
-pub(crate) async fn execute(host: &Arc<Host>, session: &ActiveSession, task: &Task) -> Outcome {
+pub(crate) async fn execute(node: &Arc<NodeState>, session: &ActiveSession, task: &Task) -> Outcome {
     let package = task.package();
     let outcome = match task {
-        Task::TakePart(package) => take_part(host, session, package).await,
-        Task::Ensure(package) if stands_by(host, session, package) => {
-            follow_upload(host, session, package).await
+        Task::TakePart(package) => take_part(node, session, package).await,
+        Task::Ensure(package) if stands_by(node, session, package) => {
+            follow_upload(node, session, package).await
         }
-        Task::Confirm(package) => confirm(host, package).await,
+        Task::Confirm(package) => confirm(node, package).await,
         Task::Ensure(package) | Task::MakeGood(package) => {
-            ensure(host, session, package, Requester::Node).await
+            ensure(node, session, package, Requester::Node).await
         }
-        Task::Keep(package, job) => ensure(host, session, package, Requester::Pin(job)).await,
+        Task::Keep(package, job) => ensure(node, session, package, Requester::Pin(job)).await,
         Task::Drain(package, uses) => {
             let report = report(session, package);
             let uses = *uses as u64;
-            let scope = Scope::copy_on(&package.unit, &session.me.node, None);
-            host.commit(session, &scope, |view| draining(view, &report, uses)).await.map_err(Into::into)
+            let scope = Scope::copy_on(&package.id, &session.me.node, None);
+            node.commit(session, &scope, |view| draining(view, &report, uses)).await.map_err(Into::into)
         }
-        Task::Drop(package) => drop_copy(host, session, package).await,
-        Task::TakeOver(package) => take_over(host, session, package).await,
-        Task::Forget(package) => forget(host, session, package).await,
+        Task::Drop(package) => drop_copy(node, session, package).await,
+        Task::TakeOver(package) => take_over(node, session, package).await,
+        Task::Forget(package) => forget(node, session, package).await,
         Task::Abort(package, epoch, request) => {
-            let scope = Scope::version(&package.unit);
+            let scope = Scope::version(&package.id);
             let scope = request.iter().fold(scope, |scope, request| scope.and_request(request));
             let reason = "the coordinator abandoned the create because the store did not respond in time";
-            let PackageRef { unit, op } = package;
-            let given_up = host.commit(session, &scope, |view| abort(view, unit, op, *epoch, reason)).await;
+            let PackageRef { id: package_id, op } = package;
+            let given_up =
+                node.commit(session, &scope, |view| abort(view, package_id, op, *epoch, reason)).await;
             if given_up.is_ok() {
-                tracing::warn!(package = %unit, op, "rolled back an abandoned package create");
+                tracing::warn!(package = %package_id, op, "rolled back an abandoned package create");
             }
             given_up.map_err(Into::into)
         }
     };
     match outcome {
         Ok(()) => Outcome::Done,
-        Err(EnsureError::Refused(rejection)) => {
-            tracing::debug!(package = %package.unit, task = task.kind(), %rejection, "package task rejected");
+        Err(EnsureError::Rejected(rejection)) => {
+            tracing::debug!(package = %package.id, task = task.kind(), %rejection, "package task rejected");
             if rejection.class == Class::NotYet { Outcome::NotYet } else { Outcome::MovedOn }
         }
         Err(EnsureError::Failed(reason)) => {
             tracing::warn!(
-                package = %package.unit,
+                package = %package.id,
                 task = task.kind(),
                 error = %reason,
                 "package task failed; retrying later"

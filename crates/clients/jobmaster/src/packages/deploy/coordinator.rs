@@ -5,10 +5,10 @@ use std::sync::Arc;
 use client_runtime::now_ms;
 use client_runtime::session::ActiveSession;
 use package_files::{Manifest, Sealed, StoreError};
-use records::keys::UnitKey;
+use records::keys::PackageKey;
 use records::ownership::Actor;
 use records::packages::{CopyReport, PackageStatus, Reserve, Reserved, Targets, present, take_over};
-use records::record::{NodeRef, PackageRef, Policy, Unit, UnitState};
+use records::record::{NodeRef, Package, PackageRef, PackageState, Policy};
 use records::{Class, Rejection, Scope, View};
 use tokio::time::timeout;
 
@@ -25,7 +25,7 @@ use crate::packages::reserve::reserve;
 use crate::packages::restore::{Source, check_same_content};
 use crate::packages::retry::RetryOn;
 use crate::packages::space::{check_reserve, lacking_bytes};
-use crate::state::Host;
+use crate::state::NodeState;
 use crate::state::metrics::End;
 use crate::transfer::error::{CreateError, reason_of};
 
@@ -38,27 +38,27 @@ pub(super) struct Coordinator {
 }
 
 impl Coordinator {
-    pub(crate) fn new(host: Arc<Host>, params: &Create, actor: Actor) -> Result<Self, CreateError> {
-        let Some(session) = host.session.borrow().clone() else { return Err(CreateError::NotRegistered) };
+    pub(crate) fn new(node: Arc<NodeState>, params: &Create, actor: Actor) -> Result<Self, CreateError> {
+        let Some(session) = node.session.borrow().clone() else { return Err(CreateError::NotRegistered) };
         let operation =
-            Operation::new(host, params.unit.clone(), params.timeout).with_request(params.request.clone());
+            Operation::new(node, params.package.clone(), params.timeout).with_request(params.request.clone());
         Ok(Self { me: session.me, operation, actor })
     }
 
     /// Makes this node the coordinator of a create whose coordinator is lost.
     pub(crate) async fn taking_over(
-        host: Arc<Host>,
+        node: Arc<NodeState>,
         session: &ActiveSession,
         package: &PackageRef,
     ) -> Result<Self, Rejection> {
         let me = session.me.clone();
-        let PackageRef { unit, op } = package;
-        let scope = Scope::version(unit);
-        let epoch = host.commit(session, &scope, |view| take_over(view, unit, op, &me)).await?;
-        let view = View::load(&*host.kv, scope).await.map_err(|e| Rejection::not_yet(e.to_string()))?;
-        let found = view.get(&UnitKey::new(unit))?;
+        let PackageRef { id: package_id, op } = package;
+        let scope = Scope::version(package_id);
+        let epoch = node.commit(session, &scope, |view| take_over(view, package_id, op, &me)).await?;
+        let view = View::load(&*node.kv, scope).await.map_err(|e| Rejection::not_yet(e.to_string()))?;
+        let found = view.get(&PackageKey::new(package_id))?;
         let request = found.and_then(|found| found.request.clone());
-        let operation = Operation::taken_over(host, package, epoch, CREATE_DEADLINE).with_request(request);
+        let operation = Operation::taken_over(node, package, epoch, CREATE_DEADLINE).with_request(request);
         Ok(Self { me, operation, actor: Actor::ANONYMOUS })
     }
 
@@ -69,7 +69,7 @@ impl Coordinator {
         content: &Content,
     ) -> Result<Reserved, CreateError> {
         let mut request = Reserve {
-            unit: self.operation.unit.clone(),
+            package: self.operation.package.clone(),
             op: self.operation.op.clone(),
             origin: params.origin,
             coordinator: self.me.clone(),
@@ -94,7 +94,7 @@ impl Coordinator {
         request.records_modes = *modes == FileModes::Recorded;
         match reserve(&mut self.operation, request, retry_on).await {
             // The stored package has another digest, but may differ only in modes that one side does not record.
-            Err(CreateError::Refused(rejection)) if rejection.class == Class::Exists => {
+            Err(CreateError::Rejected(rejection)) if rejection.class == Class::Exists => {
                 let stored = check_same_content(&self.operation, manifest, *modes).await?;
                 Ok(Reserved::Ready { op: stored.op, digest: stored.manifest })
             }
@@ -105,15 +105,15 @@ impl Coordinator {
     /// Fails if this node lacks the space for a new package that any node could coordinate. The dispatcher then tries another
     /// node. It could not do so after the reservation, because the store would record the failure as the request's outcome.
     async fn check_space(&self, params: &Create, manifest: &Manifest) -> Result<(), CreateError> {
-        let host = &self.operation.host;
+        let node = &self.operation.node;
         let any_nodes_will_do = matches!(params.targets, Targets::Some(_));
         if !any_nodes_will_do {
             return Ok(());
         }
-        let bytes = lacking_bytes(host, &self.operation.op, manifest).await;
+        let bytes = lacking_bytes(node, &self.operation.op, manifest).await;
         let checked = async {
-            check_reserve(host, params.origin, bytes).await?;
-            host.on_disk(move |store| store.check_space(bytes)).await
+            check_reserve(node, params.origin, bytes).await?;
+            node.on_disk(move |store| store.check_space(bytes)).await
         };
         match checked.await {
             Err(error) if self.read_record().await.is_none() => Err(self.disk_error(&error)),
@@ -123,12 +123,12 @@ impl Coordinator {
 
     /// Fails if this node's own copy would take the space that it keeps free.
     pub(crate) async fn check_own_copy(&self, params: &Create, content: &Content) -> Result<(), CreateError> {
-        let Operation { host, op, .. } = &self.operation;
+        let Operation { node, op, .. } = &self.operation;
         let bytes = match content {
             Content::Body(_) => params.declared_bytes,
-            Content::List(list) => lacking_bytes(host, op, &list.manifest).await,
+            Content::List(list) => lacking_bytes(node, op, &list.manifest).await,
         };
-        check_reserve(host, params.origin, bytes).await.map_err(|error| self.disk_error(&error))
+        check_reserve(node, params.origin, bytes).await.map_err(|error| self.disk_error(&error))
     }
 
     /// Handles a package that is READY already, or whose `stuck_removal` has this record. Equal content succeeds, and restores
@@ -137,7 +137,7 @@ impl Coordinator {
         &self,
         policy: Policy,
         content: Content,
-        stuck_removal: Option<&Unit>,
+        stuck_removal: Option<&Package>,
     ) -> Result<PackageStatus, CreateError> {
         let operation = &self.operation;
         let body = match content {
@@ -165,18 +165,19 @@ impl Coordinator {
 
     /// Moves the staged files into this node's directory of the package.
     pub(crate) async fn publish_own_copy(&self, files: Sealed) -> Result<(), CreateError> {
-        let (host, unit) = (&self.operation.host, self.operation.unit.clone());
-        dispose_other(host, &unit, &self.operation.op).await.map_err(|error| self.disk_error(&error))?;
-        let published = host.on_disk(move |_| files.publish(&unit.name, &unit.version)).await;
+        let (node, package) = (&self.operation.node, self.operation.package.clone());
+        dispose_other(node, &package, &self.operation.op).await.map_err(|error| self.disk_error(&error))?;
+        let published = node.on_disk(move |_| files.publish(&package.name, &package.version)).await;
         published.map_err(|error| self.disk_error(&error))?;
-        host.wake_package_agent(&self.operation.unit);
+        node.wake_package_agent(&self.operation.package);
         Ok(())
     }
 
     /// Records this node's copy as PRESENT.
     pub(crate) async fn report_own_copy(&self, manifest: &Manifest) -> Result<(), CreateError> {
-        let Operation { unit, op, .. } = &self.operation;
-        let report = CopyReport { unit: unit.clone(), op: op.clone(), me: self.me.clone(), for_job: None };
+        let Operation { package, op, .. } = &self.operation;
+        let report =
+            CopyReport { package: package.clone(), op: op.clone(), me: self.me.clone(), for_job: None };
         let planner = |view: &View| present(view, &report, manifest.total_bytes());
         self.operation.commit(&self.operation.scope(), planner).await?;
         Ok(())
@@ -191,7 +192,7 @@ impl Coordinator {
         let status = match outcome {
             Ok(()) => {
                 self.discard_staging().await;
-                tracing::info!(package = %operation.unit, op = operation.op, "created a package; it is READY");
+                tracing::info!(package = %operation.package, op = operation.op, "created a package; it is READY");
                 operation.status().await
             }
             Err(error) => {
@@ -203,33 +204,33 @@ impl Coordinator {
             }
         };
         let end = if status.is_ok() { "ok" } else { "failed" };
-        operation.host.metrics.creates.get_or_create(&End { end }).inc();
+        operation.node.metrics.creates.get_or_create(&End { end }).inc();
         status
     }
 
     /// Returns true if the create continues under another coordinator, whose work the staged files now belong to.
     async fn was_replaced(&self) -> bool {
-        let Operation { host, op, epoch, .. } = &self.operation;
+        let Operation { node, op, epoch, .. } = &self.operation;
         let found = self.read_record().await;
         // The second coordinator can be this node after it has registered again.
-        let has_second_local_coordinator = host.creates.count(op) > 1;
+        let has_second_local_coordinator = node.creates.count(op) > 1;
         has_second_local_coordinator
             || found.is_some_and(|found| {
-                found.op == *op && found.epoch > *epoch && found.state == UnitState::Creating
+                found.op == *op && found.epoch > *epoch && found.state == PackageState::Creating
             })
     }
 
     /// Reads the package's record. Takes it from the watch cache if the store does not respond in time.
-    async fn read_record(&self) -> Option<Unit> {
-        let (host, key) = (&self.operation.host, UnitKey::new(&self.operation.unit));
-        let read = timeout(UNDO_WAIT, View::load(&*host.kv, Scope::default().and_key(&key))).await;
-        let view = read.ok().and_then(Result::ok).unwrap_or_else(|| host.views.borrow().clone());
+    async fn read_record(&self) -> Option<Package> {
+        let (node, key) = (&self.operation.node, PackageKey::new(&self.operation.package));
+        let read = timeout(UNDO_WAIT, View::load(&*node.kv, Scope::default().and_key(&key))).await;
+        let view = read.ok().and_then(Result::ok).unwrap_or_else(|| node.views.borrow().clone());
         Some(view.get(&key).ok()??.value)
     }
 
     async fn discard_staging(&self) {
         let op = self.operation.op.clone();
-        if let Err(error) = self.operation.host.on_disk(move |store| store.discard(&op)).await {
+        if let Err(error) = self.operation.node.on_disk(move |store| store.discard(&op)).await {
             tracing::warn!(%error, "failed to delete the staged files; leaving them to garbage collection");
         }
     }

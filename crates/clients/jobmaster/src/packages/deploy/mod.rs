@@ -29,7 +29,7 @@ pub(crate) use self::request::{Create, Listed};
 pub(crate) use self::request::{create_from_form, create_from_list};
 use crate::packages::copy::{CopyError, EnsureError};
 use crate::packages::reinstate::stuck_removal;
-use crate::state::Host;
+use crate::state::NodeState;
 use crate::transfer::error::{CreateError, reason_of};
 
 /// How a create ended without an error.
@@ -43,17 +43,17 @@ enum Created {
 /// Runs a create from start to end. The aliases are the names of its messages in Apache Ignite's proposal IEP-144.
 #[doc(alias("UploadNewICP", "UploadNewICPDone"))]
 async fn create(
-    host: Arc<Host>,
+    node: Arc<NodeState>,
     params: Create,
     content: Content,
     actor: Actor,
 ) -> Result<Created, CreateError> {
-    let mut coordinator = Coordinator::new(host, &params, actor)?;
+    let mut coordinator = Coordinator::new(node, &params, actor)?;
 
     // 1. Reserve the name and version: a transaction writes the package's record as CREATING if it is absent, and
     //    chooses the target nodes. Of concurrent creates, only one gets past this step.
     let reserved = coordinator.reserve(&params, &content).await;
-    if matches!(&reserved, Err(CreateError::Refused(rejection)) if rejection.class == Class::Removing)
+    if matches!(&reserved, Err(CreateError::Rejected(rejection)) if rejection.class == Class::Removing)
         && let Some(found) = stuck_removal(&coordinator.operation).await?
     {
         let status = Box::pin(coordinator.accept_existing(params.policy, content, Some(&found))).await?;
@@ -68,7 +68,7 @@ async fn create(
         Reserved::Joined { op } => return Ok(Created::StillRunning { op }),
     };
     let operation = &coordinator.operation;
-    tracing::info!(package = %operation.unit, op = operation.op, ?targets, "started creating a package");
+    tracing::info!(package = %operation.package, op = operation.op, ?targets, "started creating a package");
 
     let outcome = async {
         // 2. Receive the files into a staging directory, and hash them.
@@ -106,14 +106,14 @@ async fn create(
 
 /// Finishes a create whose coordinator is lost, from step 5 of `create`. This node must hold the complete package.
 pub(crate) async fn take_over(
-    host: &Arc<Host>,
+    node: &Arc<NodeState>,
     session: &ActiveSession,
     package: &PackageRef,
 ) -> Result<(), EnsureError> {
-    let coordinator = Coordinator::taking_over(host.clone(), session, package).await?;
+    let coordinator = Coordinator::taking_over(node.clone(), session, package).await?;
     let timeout = coordinator.operation.timeout;
     tracing::info!(
-        package = %package.unit,
+        package = %package.id,
         op = package.op,
         epoch = coordinator.operation.epoch,
         "took over a package create"
@@ -121,9 +121,9 @@ pub(crate) async fn take_over(
     let outcome = coordinator.operation.wait_and_mark_ready().await;
     match coordinator.finish_or_roll_back(outcome).await {
         Ok(_) => Ok(()),
-        Err(CreateError::Refused(rejection)) => Err(EnsureError::Refused(rejection)),
+        Err(CreateError::Rejected(rejection)) => Err(EnsureError::Rejected(rejection)),
         Err(error) => {
-            tracing::warn!(package = %package.unit, ?timeout, "failed to finish a package create that was taken over");
+            tracing::warn!(package = %package.id, ?timeout, "failed to finish a package create that was taken over");
             Err(CopyError { code: "UNDONE", why: reason_of(&error) }.into())
         }
     }

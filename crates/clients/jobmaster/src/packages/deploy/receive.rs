@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use package_files::Sealed;
-use records::keys::UnitKey;
-use records::record::UnitState;
+use records::keys::PackageKey;
+use records::record::PackageState;
 use records::{Rejection, View};
 use server_runtime::Form;
 use tokio::sync::OwnedMutexGuard;
@@ -26,13 +26,13 @@ pub(super) struct StagingLock<'a> {
 
 impl Drop for StagingLock<'_> {
     fn drop(&mut self) {
-        self.operation.host.uploads.remove(&self.operation.op);
+        self.operation.node.uploads.remove(&self.operation.op);
     }
 }
 
 /// Waits for the staging directory. If this node has resumed another's create, it may still be fetching into it as a target.
 pub(super) async fn lock_staging(operation: &Operation) -> StagingLock<'_> {
-    StagingLock { operation, _lock: operation.host.turns.of(&operation.op).lock_owned().await }
+    StagingLock { operation, _lock: operation.node.turns.of(&operation.op).lock_owned().await }
 }
 
 /// Receives a multipart body, if the disk has space for its declared size.
@@ -41,15 +41,15 @@ pub(super) async fn from_body(
     body: Form,
     declared_bytes: u64,
 ) -> Result<Sealed, CreateError> {
-    let checked = coordinator.operation.host.on_disk(move |store| store.check_space(declared_bytes)).await;
+    let checked = coordinator.operation.node.on_disk(move |store| store.check_space(declared_bytes)).await;
     checked.map_err(|error| coordinator.disk_error(&error))?;
     stage_body(&coordinator.operation, body).await
 }
 
 /// Writes the files of a multipart body to the staging directory.
 pub(super) async fn stage_body(operation: &Operation, body: Form) -> Result<Sealed, CreateError> {
-    let Operation { host, op, deadline, .. } = operation;
-    let received = timeout_at(*deadline, multipart::receive(&host.store, op, body)).await;
+    let Operation { node, op, deadline, .. } = operation;
+    let received = timeout_at(*deadline, multipart::receive(&node.store, op, body)).await;
     received.map_err(|_| upload_timed_out())?.map_err(CreateError::Received)
 }
 
@@ -60,12 +60,12 @@ pub(super) async fn from_list(
     targets: &[String],
 ) -> Result<Sealed, CreateError> {
     let operation = &coordinator.operation;
-    let Operation { host, op, deadline, .. } = operation;
-    let (node, peers) = (&host.options.name, host.fetcher.peers());
+    let Operation { node: node_state, op, deadline, .. } = operation;
+    let (node, peers) = (&node_state.options.name, node_state.fetcher.peers());
     let reusable = reusable(operation, &manifest, &coordinator.actor).await?;
-    let upload = Arc::new(Upload::open(&host.store, node, op, manifest.clone(), reusable).await?);
-    host.uploads.add(op, &upload);
-    let view = host.views.borrow().clone();
+    let upload = Arc::new(Upload::open(&node_state.store, node, op, manifest.clone(), reusable).await?);
+    node_state.uploads.add(op, &upload);
+    let view = node_state.views.borrow().clone();
     let holders = upload.find_holders(peers, &asked_nodes(&view, node, targets, &manifest)).await;
     // A client that has disconnected repeats its request, or else its upload times out below.
     let _ = response.send(Listed::Begun { op: op.clone(), missing: upload.missing() });
@@ -81,21 +81,24 @@ pub(super) async fn from_list(
 /// Waits until another process ends the create, by a forced removal or a takeover, or until the deadline. Returns the error
 /// for the client.
 async fn wait_until_fenced(operation: &Operation) -> CreateError {
-    let key = UnitKey::new(&operation.unit);
+    let key = PackageKey::new(&operation.package);
     let why_fenced = |view: &View| {
         let removed = || "it was removed".to_owned();
         let Some(found) = view.get(&key)? else { return Ok(Some(removed())) };
         Ok(match found.state {
-            UnitState::Creating if found.op == operation.op && found.epoch == operation.epoch => None,
-            UnitState::Creating | UnitState::Ready => {
+            PackageState::Creating if found.op == operation.op && found.epoch == operation.epoch => None,
+            PackageState::Creating | PackageState::Ready => {
                 Some(format!("node {} took over", found.coordinator.node))
             }
-            UnitState::Removing | UnitState::Purging => Some(found.error.clone().unwrap_or_else(removed)),
+            PackageState::Removing | PackageState::Purging => {
+                Some(found.error.clone().unwrap_or_else(removed))
+            }
         })
     };
     match operation.wait_for(why_fenced).await {
         Ok(Some(reason)) => {
-            let text = format!("this node no longer coordinates the create of {}: {reason}", operation.unit);
+            let text =
+                format!("this node no longer coordinates the create of {}: {reason}", operation.package);
             Rejection::fenced(text).into()
         }
         Ok(None) => upload_timed_out(),

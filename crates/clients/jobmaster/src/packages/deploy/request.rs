@@ -6,17 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use package_files::Manifest;
-use records::UnitId;
+use records::PackageId;
 use records::ownership::Actor;
 use records::packages::{PackageStatus, Targets};
-use records::record::{Policy, UnitOrigin};
+use records::record::{PackageOrigin, Policy};
 use server_runtime::Form;
 use tokio::sync::oneshot;
 
 use super::{Created, create};
 use crate::packages::modes::FileModes;
 use crate::packages::reserve::still_running;
-use crate::state::Host;
+use crate::state::NodeState;
 use crate::transfer::error::CreateError;
 use crate::transfer::upload::MissingFile;
 
@@ -24,9 +24,9 @@ use crate::transfer::upload::MissingFile;
 #[derive(Debug, Clone)]
 pub(crate) struct Create {
     /// The package's name and version.
-    pub unit: UnitId,
+    pub package: PackageId,
     /// Whether it is a named package, an uploaded JAR or a run's private JAR.
-    pub origin: UnitOrigin,
+    pub origin: PackageOrigin,
     /// The nodes that fetch it.
     pub targets: Targets,
     /// How many of the targets must hold it before it is READY.
@@ -70,22 +70,22 @@ pub(crate) enum Listed {
 
 /// Creates a package from a multipart body, and returns when it is READY.
 pub(crate) async fn create_from_form(
-    host: Arc<Host>,
+    node: Arc<NodeState>,
     params: Create,
     body: Form,
     actor: Actor,
 ) -> Result<PackageStatus, CreateError> {
-    let unit = params.unit.clone();
-    let task = tokio::spawn(create(host, params, Content::Body(body), actor));
+    let package = params.package.clone();
+    let task = tokio::spawn(create(node, params, Content::Body(body), actor));
     match task.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))? {
         Created::Ready(status) => Ok(*status),
-        Created::StillRunning { .. } => Err(still_running(&unit)),
+        Created::StillRunning { .. } => Err(still_running(&package)),
     }
 }
 
 /// Starts a create from a file list, and returns as soon as it knows which files the client must send.
 pub(crate) async fn create_from_list(
-    host: Arc<Host>,
+    node: Arc<NodeState>,
     params: Create,
     manifest: Manifest,
     modes: FileModes,
@@ -93,7 +93,7 @@ pub(crate) async fn create_from_list(
 ) -> Result<Listed, CreateError> {
     let (response, begun) = oneshot::channel();
     let content = Content::List(FileList { manifest, modes, response });
-    let task = tokio::spawn(create(host.clone(), params, content, actor));
+    let task = tokio::spawn(create(node.clone(), params, content, actor));
     if let Ok(begun) = begun.await {
         return Ok(begun);
     }
@@ -101,7 +101,7 @@ pub(crate) async fn create_from_list(
     match task.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))? {
         Created::Ready(status) => Ok(Listed::Ready(status)),
         Created::StillRunning { op } => {
-            let missing = host.uploads.get(&op).map(|upload| upload.missing()).unwrap_or_default();
+            let missing = node.uploads.get(&op).map(|upload| upload.missing()).unwrap_or_default();
             Ok(Listed::Begun { op, missing })
         }
     }

@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 
 use package_files::{Digest, Manifest};
-use records::keys::{ManifestKey, NodeKey, UnitKey, versions};
+use records::keys::{ManifestKey, NodeKey, PackageKey, versions};
 use records::ownership::{Actor, Owned as _};
-use records::record::UnitState;
+use records::record::PackageState;
 use records::{Scope, View};
 
 use crate::config::limits::MAX_ASKED_NODES;
@@ -29,16 +29,17 @@ pub(super) async fn reusable(
     if !actor.is_restricted() {
         return Ok(manifest.files().iter().map(|file| file.blake3).collect());
     }
-    let name = &operation.unit.name;
+    let name = &operation.package.name;
     let mut earlier =
-        load(operation, Scope::default().and_versions(name)).await?.under::<UnitKey>(&versions(name))?;
+        load(operation, Scope::default().and_versions(name)).await?.under::<PackageKey>(&versions(name))?;
     // Only a version that is READY has proven its files.
-    earlier.retain(|(_, unit)| unit.state == UnitState::Ready && unit.owned_by() == actor.owner());
-    earlier.sort_by_key(|(_, unit)| std::cmp::Reverse(unit.create_revision));
+    earlier
+        .retain(|(_, package)| package.state == PackageState::Ready && package.owned_by() == actor.owner());
+    earlier.sort_by_key(|(_, package)| std::cmp::Reverse(package.create_revision));
     earlier.truncate(SEARCHED_VERSIONS);
     let mut hashes = BTreeSet::new();
-    for (_, unit) in earlier {
-        let Some(digest) = unit.value.manifest else { continue };
+    for (_, package) in earlier {
+        let Some(digest) = package.value.manifest else { continue };
         let key = ManifestKey { digest };
         if let Some(stored) = load(operation, Scope::default().and_key(&key)).await?.readable(&key)? {
             hashes.extend(stored.files.iter().filter_map(|file| file.hash.parse::<Digest>().ok()));
@@ -60,5 +61,5 @@ pub(super) fn asked_nodes(view: &View, me: &str, targets: &[String], manifest: &
 }
 
 async fn load(operation: &Operation, scope: Scope) -> Result<View, CreateError> {
-    View::load(&*operation.host.kv, scope).await.map_err(|error| CreateError::Unknown(error.to_string()))
+    View::load(&*operation.node.kv, scope).await.map_err(|error| CreateError::Unknown(error.to_string()))
 }

@@ -10,15 +10,15 @@ use package_files::{Finding, Manifest};
 use records::keys::NodeKey;
 use records::ownership::Actor;
 use records::packages::{Inspections, Reserve, Reserved, inspections};
-use records::record::{NodeRef, Policy, UnitOrigin};
-use records::{UnitId, View};
+use records::record::{NodeRef, PackageOrigin, Policy};
+use records::{PackageId, View};
 
 use super::report::{FailureKind, Findings, Report, Row, compare, unexpected};
 use super::{Register, RegisterError, Registered};
 use crate::packages::operation::Operation;
 use crate::packages::reserve::reserve;
 use crate::packages::retry::{RetryOn, retry};
-use crate::state::Host;
+use crate::state::NodeState;
 use crate::transfer::error::{CreateError, reason_of};
 
 /// Runs one registration on this node.
@@ -29,18 +29,18 @@ pub(super) struct Coordinator {
 }
 
 impl Coordinator {
-    pub(crate) fn new(host: Arc<Host>, params: Register) -> Result<Self, CreateError> {
-        let Some(session) = host.session.borrow().clone() else { return Err(CreateError::NotRegistered) };
-        let operation = Operation::new(host, params.unit.clone(), params.timeout);
+    pub(crate) fn new(node: Arc<NodeState>, params: Register) -> Result<Self, CreateError> {
+        let Some(session) = node.session.borrow().clone() else { return Err(CreateError::NotRegistered) };
+        let operation = Operation::new(node, params.package.clone(), params.timeout);
         Ok(Self { me: session.me, params, operation })
     }
 
     /// Reserves the package's name and version.
     pub(crate) async fn reserve(&mut self, actor: &Actor) -> Result<Reserved, CreateError> {
         let request = Reserve {
-            unit: self.operation.unit.clone(),
+            package: self.operation.package.clone(),
             op: self.operation.op.clone(),
-            origin: UnitOrigin::Register,
+            origin: PackageOrigin::Register,
             coordinator: self.me.clone(),
             manifest: None,
             uploading: false,
@@ -57,10 +57,10 @@ impl Coordinator {
 
     /// Waits until every live target has reported its inspection.
     pub(crate) async fn wait_for_inspections(&self) -> Result<Inspections, RegisterError> {
-        let (unit, op) = (&self.params.unit, &self.operation.op);
+        let (package, op) = (&self.params.package, &self.operation.op);
         let mut waiting = Vec::new();
         let reported = self.operation.wait_for(|view| {
-            let reported = inspections(view, unit, op)?;
+            let reported = inspections(view, package, op)?;
             waiting.clone_from(&reported.waiting);
             Ok(reported.waiting.is_empty().then_some(reported))
         });
@@ -116,7 +116,7 @@ impl Coordinator {
         if !matches!(error, CreateError::Undone(_) | CreateError::Full(_)) {
             return Ok(None);
         }
-        let reported = inspections(&self.read_records().await?, &self.operation.unit, &self.operation.op)?;
+        let reported = inspections(&self.read_records().await?, &self.operation.package, &self.operation.op)?;
         let failed: Vec<&String> = reported.failed.iter().map(|(node, _)| node).collect();
         if failed.is_empty() {
             return Ok(None);
@@ -128,19 +128,19 @@ impl Coordinator {
     /// Gets the full inspection results of these nodes. A node that does not respond is UNREACHABLE.
     async fn fetch_findings(&self, nodes: &[&String]) -> Result<Findings, RegisterError> {
         let view = self.read_records().await?;
-        let host = &self.operation.host;
+        let node_state = &self.operation.node;
         let asked = nodes.iter().map(|node| {
             let address = view.get(&NodeKey::new(node)).ok().flatten().and_then(|n| n.value.node_address);
             async move {
                 let found = match address {
-                    _ if **node == host.options.name => host
+                    _ if **node == node_state.options.name => node_state
                         .inspections
                         .finding(&self.operation.op)
                         .ok_or("the node no longer has its inspection result".to_owned()),
-                    Some(address) => self.fetch_finding(host.fetcher.peers().at(address)).await,
+                    Some(address) => self.fetch_finding(node_state.fetcher.peers().at(address)).await,
                     None => Err("the node is no longer registered".to_owned()),
                 };
-                let found = found.unwrap_or_else(|error| Finding::Refused {
+                let found = found.unwrap_or_else(|error| Finding::Rejected {
                     state: "UNREACHABLE".into(),
                     file: None,
                     error,
@@ -152,16 +152,16 @@ impl Coordinator {
     }
 
     async fn fetch_finding(&self, peer: Peer) -> Result<Finding, String> {
-        let UnitId { name, version, .. } = &self.params.unit;
+        let PackageId { name, version, .. } = &self.params.package;
         peer.inspection(name, version, &self.operation.op).await.map_err(|e| e.to_string())
     }
 
     /// Reads the records of the package and of the nodes.
     async fn read_records(&self) -> Result<View, CreateError> {
-        let Operation { host, unit, deadline, .. } = &self.operation;
-        let scope = self.operation.scope().and_references(unit);
+        let Operation { node, package, deadline, .. } = &self.operation;
+        let scope = self.operation.scope().and_references(package);
         let read = || async {
-            View::load(&*host.kv, scope.clone())
+            View::load(&*node.kv, scope.clone())
                 .await
                 .map_err(|error| CreateError::Unknown(error.to_string()))
         };

@@ -16,13 +16,13 @@ pub(super) async fn accept(
     params: &Register,
     digest: Option<String>,
 ) -> Result<(), CreateError> {
-    let unit = &params.unit;
+    let package_id = &params.package;
     let exists = |found: &str| {
         let digest = digest.as_deref().unwrap_or("unknown");
         Rejection::new(
             Class::Exists,
             format!(
-                "{unit} already exists with digest {digest}, not {found}: remove it first or use another version"
+                "{package_id} already exists with digest {digest}, not {found}: remove it first or use another version"
             ),
         )
     };
@@ -37,21 +37,21 @@ pub(super) async fn accept(
         return Ok(());
     };
     let (_, stored) = load_ready(operation).await?;
-    let (host, op) = (&operation.host, operation.op.clone());
-    let package = PackageRef { unit: unit.clone(), op: op.clone() };
-    let found = inspect(host, &package, Some(from), FileModes::of(&stored)).await;
+    let (node, op) = (&operation.node, operation.op.clone());
+    let package = PackageRef { id: package_id.clone(), op: op.clone() };
+    let found = inspect(node, &package, Some(from), FileModes::of(&stored)).await;
     let found = found.map_err(|error| Rejection::bad_request(error.to_string()))?;
     if digest != Some(found.digest().to_string()) {
         return Err(exists(&found.digest().to_string()).into());
     }
-    let staged = host.on_disk(move |store| store.stage_copy(&op, &found)).await;
+    let staged = node.on_disk(move |store| store.stage_copy(&op, &found)).await;
     if let Err(error) = &staged {
-        tracing::warn!(package = %unit, %error, "failed to stage the files for a restore");
+        tracing::warn!(package = %package_id, %error, "failed to stage the files for a restore");
     }
     let source = if staged.is_ok() { Source::StagedFiles } else { Source::OtherCopies };
     let restored = restore(operation, source).await;
-    if let Err(error) = host.on_disk(move |store| store.discard(&package.op)).await {
-        tracing::warn!(package = %unit, %error, "failed to delete the staged files");
+    if let Err(error) = node.on_disk(move |store| store.discard(&package.op)).await {
+        tracing::warn!(package = %package_id, %error, "failed to delete the staged files");
     }
     restored.map(drop)
 }

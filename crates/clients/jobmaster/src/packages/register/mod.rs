@@ -14,14 +14,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use package_files::Digest;
-use records::UnitId;
+use records::PackageId;
 use records::ownership::Actor;
 use records::packages::{PackageStatus, Reserved, Targets};
 
 use self::coordinator::Coordinator;
 use self::report::{Report, Row};
 use crate::packages::reserve::still_running;
-use crate::state::Host;
+use crate::state::NodeState;
 use crate::state::metrics::End;
 use crate::transfer::error::{CreateError, reason_of};
 
@@ -29,7 +29,7 @@ use crate::transfer::error::{CreateError, reason_of};
 #[derive(Debug, Clone)]
 pub(crate) struct Register {
     /// The package's name and version.
-    pub unit: UnitId,
+    pub package: PackageId,
     /// The directory to copy from on each node; `None` = the files are in the package's own directory.
     pub from: Option<String>,
     /// The nodes that must have the files.
@@ -66,21 +66,21 @@ impl<E: Into<CreateError>> From<E> for RegisterError {
 
 /// Runs a registration in a task of its own, so that it finishes or rolls back even if the client disconnects.
 pub(crate) async fn register_package(
-    host: Arc<Host>,
+    node: Arc<NodeState>,
     params: Register,
     actor: Actor,
 ) -> Result<Registered, RegisterError> {
-    let task = tokio::spawn(register(host.clone(), params, actor));
+    let task = tokio::spawn(register(node.clone(), params, actor));
     let outcome = task.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
     let end = if outcome.is_ok() { "ok" } else { "failed" };
-    host.metrics.registers.get_or_create(&End { end }).inc();
+    node.metrics.registers.get_or_create(&End { end }).inc();
     outcome
 }
 
 /// Runs a registration from start to end. The aliases are the names of its messages in Apache Ignite's proposal IEP-144.
 #[doc(alias("RegisterNewICP", "RegisterNewICPDone"))]
-async fn register(host: Arc<Host>, params: Register, actor: Actor) -> Result<Registered, RegisterError> {
-    let mut coordinator = Coordinator::new(host, params)?;
+async fn register(node: Arc<NodeState>, params: Register, actor: Actor) -> Result<Registered, RegisterError> {
+    let mut coordinator = Coordinator::new(node, params)?;
 
     // 1. Reserve the name and version: a transaction writes the package's record as CREATING if it is absent.
     let targets = match coordinator.reserve(&actor).await? {
@@ -89,11 +89,11 @@ async fn register(host: Arc<Host>, params: Register, actor: Actor) -> Result<Reg
             existing::accept(&coordinator.operation, &coordinator.params, digest).await?;
             return coordinator.status().await;
         }
-        Reserved::Joined { .. } => return Err(still_running(&coordinator.params.unit).into()),
+        Reserved::Joined { .. } => return Err(still_running(&coordinator.params.package).into()),
     };
     let Coordinator { operation, params, .. } = &coordinator;
-    let (unit, op) = (&operation.unit, &operation.op);
-    tracing::info!(package = %unit, op, ?targets, from = params.from, "started registering a package");
+    let (package_id, op) = (&operation.package, &operation.op);
+    tracing::info!(package = %package_id, op, ?targets, from = params.from, "started registering a package");
 
     let outcome = async {
         // 2. Wait until each live target has hashed its files, and has recorded the digest of their list or a failure.
@@ -124,6 +124,6 @@ async fn register(host: Arc<Host>, params: Register, actor: Actor) -> Result<Reg
         operation.roll_back(&reason).await;
         return Err(error);
     }
-    tracing::info!(package = %unit, op, "registered a package; it is READY");
+    tracing::info!(package = %package_id, op, "registered a package; it is READY");
     coordinator.status().await
 }

@@ -73,7 +73,7 @@ pub(crate) fn compare(findings: &Findings, expect: Option<&Digest>) -> Result<Ma
             Finding::Found { files: found } => {
                 files.insert(node, (found, found.digest()));
             }
-            Finding::Refused { state, file, error } => rejected.push((node, state, file.as_deref(), error)),
+            Finding::Rejected { state, file, error } => rejected.push((node, state, file.as_deref(), error)),
         }
     }
     let reference = reference(&files, expect);
@@ -193,7 +193,7 @@ mod tests {
     }
 
     fn rejected(state: &str, file: Option<&str>) -> Finding {
-        Finding::Refused { state: state.into(), file: file.map(Into::into), error: format!("it is {state}") }
+        Finding::Rejected { state: state.into(), file: file.map(Into::into), error: format!("it is {state}") }
     }
 
     fn nodes(findings: &[&Finding]) -> Findings {

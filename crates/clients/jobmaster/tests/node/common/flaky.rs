@@ -13,7 +13,7 @@ use kv_types::{
     RangeRequest, Revision, Txn, TxnReply,
 };
 use parking_lot::Mutex;
-use records::keys::UnitKey;
+use records::keys::PackageKey;
 use tokio::sync::Notify;
 
 /// One node's client of the in-memory store.
@@ -65,7 +65,7 @@ fn outcome_unknown() -> KvError {
 }
 
 fn writes_a_package(txn: &Txn) -> bool {
-    let prefix = UnitKey::PREFIX.as_bytes();
+    let prefix = PackageKey::PREFIX.as_bytes();
     txn.success.iter().any(|op| matches!(op, Op::Put(put) if put.key.starts_with(prefix)))
 }
 

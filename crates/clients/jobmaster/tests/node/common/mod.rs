@@ -16,18 +16,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use job_guard::spec::AttemptDir;
-use jobmaster::{HostConfig, Node, NodeError, NodeOptions};
+use jobmaster::{Node, NodeConfig, NodeError, NodeOptions};
 use kv_client::{Kv, MemKv, Stored};
 use kv_types::PutRequest;
 use package_files::peer;
 use records::jobs::{Drive, drive, ownerless};
-use records::keys::{JobKey, UnitKey};
+use records::keys::{JobKey, PackageKey};
 use records::nodes::{cancel_drain, drain};
 use records::packages::finish;
-use records::record::{Exit, Job, JobSpec, JobState, NodeRef, PackageRef, UnitState};
+use records::record::{Exit, Job, JobSpec, JobState, NodeRef, PackageRef, PackageState};
 use records::runs::Admission;
 use records::testing::{Caller, Roles};
-use records::{JobId, Scope, UnitId, View, commit};
+use records::{JobId, PackageId, Scope, View, commit};
 use serde_json::Value;
 use server_runtime::{ByteSize, Shutdown};
 use tokio::time::{Instant, sleep};
@@ -108,14 +108,14 @@ impl Cluster {
             name: name.into(),
             slots: 4,
             guard: vec![env!("CARGO_BIN_EXE_jobmaster-guard").into()],
-            host: HostConfig {
+            config: NodeConfig {
                 work_dir: self.dir.path().join(name),
                 listen_node: Some(testkit::own_port()),
                 java: fake_java(),
                 min_free: ByteSize(0),
                 cancel_grace: Duration::from_millis(500),
                 stop_timeout: Duration::from_millis(500),
-                ..HostConfig::default()
+                ..NodeConfig::default()
             },
             ..NodeOptions::default()
         }
@@ -131,7 +131,7 @@ impl Cluster {
 
     /// Starts a node that uses `kv` as its store client, and waits until the node has registered.
     pub(crate) async fn node_with_store(&self, kv: Arc<dyn Kv>, options: NodeOptions) -> TestNode {
-        let (name, work_dir) = (options.name.clone(), options.host.work_dir.clone());
+        let (name, work_dir) = (options.name.clone(), options.config.work_dir.clone());
         let kv = match &self.roles {
             Some(roles) => roles.restrict(Caller::Node(name.clone()), kv),
             None => kv,
@@ -259,18 +259,19 @@ impl Cluster {
     }
 
     /// Requests the removal of a package. The removal waits for the jobs that use the package.
-    pub(crate) async fn remove(&self, unit: &UnitId) {
-        requests::remove(&*self.kv, unit).await.unwrap();
+    pub(crate) async fn remove(&self, package: &PackageId) {
+        requests::remove(&*self.kv, package).await.unwrap();
     }
 
     /// Requests a forced removal of a package, which fails the jobs that use the package.
-    pub(crate) async fn force_remove(&self, unit: &UnitId) {
-        requests::force_remove(&*self.kv, unit).await.unwrap();
+    pub(crate) async fn force_remove(&self, package: &PackageId) {
+        requests::force_remove(&*self.kv, package).await.unwrap();
     }
 
     /// Makes the nodes read a package whose records were edited by hand, which saves the wait for their periodic read.
-    pub(crate) async fn notify(&self, unit: &UnitId) {
-        let notice = serde_json::json!({ "v": 1, "kind": "notice", "unit": unit, "op": "", "outcome": "OK" });
+    pub(crate) async fn notify(&self, package: &PackageId) {
+        let notice =
+            serde_json::json!({ "v": 1, "kind": "notice", "unit": package, "op": "", "outcome": "OK" });
         let notice: records::record::Req = serde_json::from_value(notice).unwrap();
         let put =
             records::TxnBuilder::new().put(&records::packages::shared_notice_key(), &notice).returning(());
@@ -278,9 +279,9 @@ impl Cluster {
     }
 
     /// Waits until the package has no record.
-    pub(crate) async fn until_absent(&self, unit: &UnitId) {
-        let key = UnitKey::new(unit);
-        self.until_true("the package's removal", Scope::package(unit), |view| {
+    pub(crate) async fn until_absent(&self, package: &PackageId) {
+        let key = PackageKey::new(package);
+        self.until_true("the package's removal", Scope::package(package), |view| {
             view.get(&key).unwrap().is_none()
         })
         .await;
@@ -299,8 +300,13 @@ impl TestNode {
     }
 
     /// Creates a package by uploading `files` to this node. Returns the response's status and body.
-    pub(crate) async fn put(&self, unit: &UnitId, query: &str, files: &[(&str, &[u8])]) -> (u16, Value) {
-        let url = self.url(&format!("/packages/{}/{}?{query}", unit.name, unit.version));
+    pub(crate) async fn put(
+        &self,
+        package: &PackageId,
+        query: &str,
+        files: &[(&str, &[u8])],
+    ) -> (u16, Value) {
+        let url = self.url(&format!("/packages/{}/{}?{query}", package.name, package.version));
         put_form(&peer::client(), &url, files, TIMEOUT).await.unwrap()
     }
 
@@ -335,8 +341,8 @@ impl TestNode {
     }
 
     /// Returns true if this node's copy of the package contains `file`.
-    pub(crate) fn has(&self, unit: &UnitId, file: &str) -> bool {
-        self.work_dir.join("icp").join(&unit.name).join(&unit.version).join(file).is_file()
+    pub(crate) fn has(&self, package: &PackageId, file: &str) -> bool {
+        self.work_dir.join("icp").join(&package.name).join(&package.version).join(file).is_file()
     }
 }
 
@@ -374,9 +380,9 @@ pub(crate) async fn until_guard_is_gone(dir: &AttemptDir) {
     testkit::eventually_true(TIMEOUT, "the guard exits", || dir.lock().is_ok()).await;
 }
 
-/// Returns the id of version 1.0.0 of the package `name`. *Unit* is the records' word for a package.
-pub(crate) fn unit(name: &str) -> UnitId {
-    UnitId::new(name, "1.0.0").unwrap()
+/// Returns the id of version 1.0.0 of the package `name`.
+pub(crate) fn package_id(name: &str) -> PackageId {
+    PackageId::new(name, "1.0.0").unwrap()
 }
 
 /// Creates a package through `node`, with a copy on every live node. Its files are `app.jar` and `lib/dep.jar`, which
@@ -398,11 +404,18 @@ pub(crate) async fn create_package(
     query: &str,
     files: &[(&str, &[u8])],
 ) -> PackageRef {
-    let unit = unit(name);
-    let (status, body) = node.put(&unit, query, files).await;
+    let package = package_id(name);
+    let (status, body) = node.put(&package, query, files).await;
     assert_eq!(status, 200, "{body}");
-    let op = cluster.view(Scope::package(&unit)).await.get(&UnitKey::new(&unit)).unwrap().unwrap().op.clone();
-    PackageRef { unit, op }
+    let op = cluster
+        .view(Scope::package(&package))
+        .await
+        .get(&PackageKey::new(&package))
+        .unwrap()
+        .unwrap()
+        .op
+        .clone();
+    PackageRef { id: package, op }
 }
 
 /// Stands in for a dispatcher: places the jobs that have no owner, and completes the removals of packages.
@@ -430,16 +443,16 @@ async fn place_jobs(kv: Arc<MemKv>, scheduler_shutdown: Shutdown) {
             let _ = commit(&*kv, &Scope::jobs(), |view| drive(view, &request)).await;
         }
         let view = View::load(&*kv, Scope::packages()).await.unwrap();
-        for (key, found) in view.all::<UnitKey>().unwrap() {
+        for (key, found) in view.all::<PackageKey>().unwrap() {
             // Skip the packages that are CREATING or READY.
-            if found.state < UnitState::Removing {
+            if found.state < PackageState::Removing {
                 continue;
             }
-            let mut scope = Scope::package(&key.unit);
+            let mut scope = Scope::package(&key.package);
             if let Some(digest) = &found.manifest {
                 scope = scope.and_manifest(digest);
             }
-            let _ = commit(&*kv, &scope, |view| finish(view, &key.unit, &found.op)).await;
+            let _ = commit(&*kv, &scope, |view| finish(view, &key.package, &found.op)).await;
         }
         sleep(POLL_INTERVAL).await;
     }

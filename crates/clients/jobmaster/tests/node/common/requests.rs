@@ -4,13 +4,13 @@ use kv_client::Kv;
 use kv_types::LeaseId;
 use records::index::IndexStatus;
 use records::jobs::{Cancel, request_cancel};
-use records::keys::{IndexStatusKey, UnitKey};
+use records::keys::{IndexStatusKey, PackageKey};
 use records::nodes::{Register, register};
 use records::ownership::Actor;
 use records::packages::{Remove, force_remove_as, remove as remove_safely};
 use records::record::{JobSpec, Node, NodeRef, PackageRef, RestartStrategy, Role, StatedRequest};
 use records::runs::{Admission, admit_run};
-use records::{Failure, JobId, Scope, TriggerId, TxnBuilder, UnitId, commit};
+use records::{Failure, JobId, PackageId, Scope, TriggerId, TxnBuilder, commit};
 
 /// Registers a dispatcher that has no process, and marks the indexes as complete.
 pub(crate) async fn register_dispatcher(kv: &dyn Kv, lease: LeaseId) -> Result<NodeRef, Failure> {
@@ -21,13 +21,13 @@ pub(crate) async fn register_dispatcher(kv: &dyn Kv, lease: LeaseId) -> Result<N
         rest_address: Some("127.0.0.1:1".into()),
         // `jobmanager.jobmaster.single.enable`: no jobmaster node runs inside this dispatcher.
         single_enable: Some(true),
-        ..server_record("d", None)
+        ..node_record("d", None)
     };
     register_record(kv, "d", node, lease).await
 }
 
 /// Returns the record of a jobmaster node that has no process and no slots. `boot` identifies one start of a node.
-pub(crate) fn server_record(boot: &str, node_address: Option<String>) -> Node {
+pub(crate) fn node_record(boot: &str, node_address: Option<String>) -> Node {
     Node {
         roles: vec![Role::Jobmaster],
         rest_address: None,
@@ -81,7 +81,7 @@ pub(crate) async fn admit_with(
     change(&mut intent);
     let mut scope = Scope::run(&intent.trigger).and_job(&job).and_nodes();
     for package in std::iter::once(&spec.program).chain(&spec.class_path) {
-        scope = scope.and_key(&UnitKey::new(&package.unit));
+        scope = scope.and_key(&PackageKey::new(&package.id));
     }
     commit(kv, &scope, |view| admit_run(view, &intent)).await?;
     Ok(job)
@@ -94,21 +94,21 @@ pub(crate) async fn cancel(kv: &dyn Kv, id: &JobId) -> Result<(), Failure> {
 }
 
 /// Requests a removal that waits for the jobs that use the package.
-pub(crate) async fn remove(kv: &dyn Kv, unit: &UnitId) -> Result<(), Failure> {
-    let intent = removal_of(unit);
-    commit(kv, &Scope::package(unit), |view| remove_safely(view, &intent)).await.map(drop)
+pub(crate) async fn remove(kv: &dyn Kv, package: &PackageId) -> Result<(), Failure> {
+    let intent = removal_of(package);
+    commit(kv, &Scope::package(package), |view| remove_safely(view, &intent)).await.map(drop)
 }
 
 /// Requests a removal that fails the jobs that use the package.
-pub(crate) async fn force_remove(kv: &dyn Kv, unit: &UnitId) -> Result<(), Failure> {
-    let intent = removal_of(unit);
-    commit(kv, &Scope::package(unit), |view| force_remove_as(view, &intent, &Actor::ANONYMOUS))
+pub(crate) async fn force_remove(kv: &dyn Kv, package: &PackageId) -> Result<(), Failure> {
+    let intent = removal_of(package);
+    commit(kv, &Scope::package(package), |view| force_remove_as(view, &intent, &Actor::ANONYMOUS))
         .await
         .map(drop)
 }
 
-fn removal_of(unit: &UnitId) -> Remove {
-    Remove { unit: unit.clone(), op: None, reason: "removed".into() }
+fn removal_of(package: &PackageId) -> Remove {
+    Remove { package: package.clone(), op: None, reason: "removed".into() }
 }
 
 /// Returns the spec of a job that runs `class` from the package's `app.jar`, and restarts only if its process is lost.

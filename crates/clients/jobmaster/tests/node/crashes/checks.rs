@@ -4,9 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use records::keys::{CopyKey, UnitKey};
-use records::record::{CopyState, UnitState};
-use records::{UnitId, View, nodes};
+use records::keys::{CopyKey, PackageKey};
+use records::record::{CopyState, PackageState};
+use records::{PackageId, View, nodes};
 
 use super::points::Operation::{self, Register, RegisterUnequal};
 
@@ -26,14 +26,14 @@ pub(crate) struct Disk<'a> {
 
 impl Disk<'_> {
     /// Returns the directory of the node's copy of the package.
-    pub(crate) fn root(&self, unit: &UnitId) -> PathBuf {
-        self.work_dir.join("icp").join(&unit.name).join(&unit.version)
+    pub(crate) fn root(&self, package: &PackageId) -> PathBuf {
+        self.work_dir.join("icp").join(&package.name).join(&package.version)
     }
 
     /// Writes files into the package's directory, as an operator does before a register.
-    pub(crate) fn write_files(&self, unit: &UnitId, files: &[(&str, &str)]) {
+    pub(crate) fn write_files(&self, package: &PackageId, files: &[(&str, &str)]) {
         for (path, bytes) in files {
-            let path = self.root(unit).join(path);
+            let path = self.root(package).join(path);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, bytes).unwrap();
         }
@@ -66,8 +66,8 @@ impl Disk<'_> {
 
 /// Returns true if the package is READY, and each node has a complete copy that its current incarnation has reported as
 /// PRESENT.
-pub(crate) fn is_everywhere(view: &View, app: &UnitId, disks: &[Disk<'_>; 2]) -> bool {
-    let Some(found) = view.get(&UnitKey::new(app)).unwrap() else { return false };
+pub(crate) fn is_everywhere(view: &View, app: &PackageId, disks: &[Disk<'_>; 2]) -> bool {
+    let Some(found) = view.get(&PackageKey::new(app)).unwrap() else { return false };
     let has_copy = |disk: &Disk<'_>| {
         let copy = view.get(&CopyKey::new(app, &disk.node.to_owned())).unwrap();
         let current = nodes::current(view, disk.node).unwrap();
@@ -81,7 +81,7 @@ pub(crate) fn is_everywhere(view: &View, app: &UnitId, disks: &[Disk<'_>; 2]) ->
         let expected_packages = 1;
         is_complete && is_reported && disk.leftovers(expected_packages).is_empty()
     };
-    found.state == UnitState::Ready && disks.iter().all(has_copy)
+    found.state == PackageState::Ready && disks.iter().all(has_copy)
 }
 
 /// Returns true if no package has a record in the store or a file on a disk. The files that a user provided for a
@@ -106,8 +106,8 @@ pub(crate) fn records_left(view: &View) -> usize {
 }
 
 /// Returns true if no operation is in progress: the package is READY or has no record.
-pub(crate) fn is_settled(view: &View, app: &UnitId) -> bool {
-    view.get(&UnitKey::new(app)).unwrap().is_none_or(|found| found.state == UnitState::Ready)
+pub(crate) fn is_settled(view: &View, app: &PackageId) -> bool {
+    view.get(&PackageKey::new(app)).unwrap().is_none_or(|found| found.state == PackageState::Ready)
 }
 
 /// Lists all records and files, for a failure message.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use package_files::Digest;
 use package_files::transport::Transport;
-use records::UnitId;
+use records::PackageId;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
@@ -24,27 +24,27 @@ impl Target {
     }
 
     /// Returns the URL of the package, followed by `route`, such as `/pull`.
-    fn url(&self, unit: &UnitId, route: &str) -> String {
-        self.transport.url(&self.address, &format!("/packages/{}/{}{route}", unit.name, unit.version))
+    fn url(&self, package: &PackageId, route: &str) -> String {
+        self.transport.url(&self.address, &format!("/packages/{}/{}{route}", package.name, package.version))
     }
 }
 
 /// Creates the package on `nodes`. Returns the response's status, or `None` if the request failed.
-pub(crate) async fn create_on(unit: UnitId, node: Target, nodes: &str) -> Option<u16> {
+pub(crate) async fn create_on(package: PackageId, node: Target, nodes: &str) -> Option<u16> {
     let files = FILES.map(|(path, text)| (path, text.as_bytes()));
-    let url = format!("{}?nodes={nodes}", node.url(&unit, ""));
+    let url = format!("{}?nodes={nodes}", node.url(&package, ""));
     let sent = put_form(&node.client(), &url, &files, TIMEOUT).await;
     sent.ok().map(|(status, _)| status)
 }
 
 /// Creates the package on all live nodes.
-pub(crate) async fn create(unit: UnitId, node: Target) -> Option<u16> {
-    create_on(unit, node, "all").await
+pub(crate) async fn create(package: PackageId, node: Target) -> Option<u16> {
+    create_on(package, node, "all").await
 }
 
 /// Creates the package in two phases: posts the list of files, and then uploads each file. It never retries, and
 /// returns `None` as soon as a request fails.
-pub(crate) async fn create_listed(app: UnitId, node: Target) -> Option<()> {
+pub(crate) async fn create_listed(app: PackageId, node: Target) -> Option<()> {
     let files: Vec<_> = FILES
         .iter()
         .map(|(path, bytes)| json!({ "path": path, "size": bytes.len(), "blake3": Digest::of(bytes.as_bytes()) }))
@@ -62,16 +62,16 @@ pub(crate) async fn create_listed(app: UnitId, node: Target) -> Option<()> {
 }
 
 /// Posts to one of the package's routes. Returns the response's status, or `None` if the request failed.
-pub(crate) async fn post(unit: UnitId, node: Target, route: &str) -> Option<u16> {
-    let sent = node.client().post(node.url(&unit, route)).timeout(TIMEOUT).send().await;
+pub(crate) async fn post(package: PackageId, node: Target, route: &str) -> Option<u16> {
+    let sent = node.client().post(node.url(&package, route)).timeout(TIMEOUT).send().await;
     sent.ok().map(|response| response.status().as_u16())
 }
 
 /// Creates the package, and retries while the node or the store is unavailable.
-pub(crate) async fn create_again(unit: &UnitId, node: &Target) -> Result<(), String> {
+pub(crate) async fn create_again(package: &PackageId, node: &Target) -> Result<(), String> {
     let retries = async {
         loop {
-            match create(unit.clone(), node.clone()).await {
+            match create(package.clone(), node.clone()).await {
                 Some(200) => return Ok(()),
                 Some(503) | None => sleep(Duration::from_millis(50)).await,
                 Some(other) => return Err(format!("the retry failed with status {other}")),

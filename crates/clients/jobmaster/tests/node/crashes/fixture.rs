@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use jobmaster::Node;
 use package_files::transport::Transport;
-use records::keys::UnitKey;
+use records::keys::PackageKey;
 use records::packages::{coordinator_lost, dead_copy};
 use records::record::PackageRef;
 use records::{JobId, Scope, View, commit};
@@ -21,7 +21,7 @@ use super::points::Operation::{
 };
 use super::points::Process::{self, Coordinator, Leader, TargetNode};
 use super::trap::TrapKv;
-use crate::common::{Cluster, TestNode, fake_main, spec, unit};
+use crate::common::{Cluster, TestNode, fake_main, package_id, spec};
 
 /// A node with its own Tokio runtime. Shutting that runtime down kills the node without letting it clean up.
 pub(crate) struct KillableNode {
@@ -35,7 +35,7 @@ impl KillableNode {
         let kv = Arc::new(TrapKv::new(cluster.kv.clone()));
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let options = cluster.options(name);
-        let (shutdown, work_dir) = (Shutdown::new(), options.host.work_dir.clone());
+        let (shutdown, work_dir) = (Shutdown::new(), options.config.work_dir.clone());
         // A killed node's pending disk operations can keep the work directory locked for a moment.
         let node = eventually_async(TIMEOUT, "the node starts", || async {
             match runtime.spawn(Node::start(kv.clone(), options.clone(), shutdown.clone())).await.unwrap() {
@@ -98,7 +98,7 @@ impl Fixture {
         let cluster = Cluster::new().await;
         let (coordinator, target_node) =
             (KillableNode::start(&cluster, "a").await, KillableNode::start(&cluster, "b").await);
-        let app = unit("app");
+        let app = package_id("app");
         match operation {
             Create | CreateListed => {}
             Register => {
@@ -130,7 +130,7 @@ impl Fixture {
 
     /// Starts the operation without waiting for its result.
     pub(crate) async fn start_operation(&mut self, operation: Operation) {
-        let app = unit("app");
+        let app = package_id("app");
         match operation {
             Create => drop(tokio::spawn(client::create(app, self.coordinator.endpoint()))),
             CreateListed => drop(tokio::spawn(client::create_listed(app, self.coordinator.endpoint()))),
@@ -141,9 +141,9 @@ impl Fixture {
             Remove => self.cluster.remove(&app).await,
             RemoveByForce => self.cluster.force_remove(&app).await,
             RemovePinned => {
-                let op = self.unit_op().await.expect("the package exists");
+                let op = self.package_op().await.expect("the package exists");
                 // No node has 1,000 slots, so the job stays pending and keeps the package pinned.
-                let mut spec = spec(&PackageRef { unit: app.clone(), op }, fake_main::SUCCEEDS, &[]);
+                let mut spec = spec(&PackageRef { id: app.clone(), op }, fake_main::SUCCEEDS, &[]);
                 spec.parallelism = 1000;
                 let job = self.cluster.admit(spec).await;
                 self.cluster.remove(&app).await;
@@ -154,7 +154,7 @@ impl Fixture {
 
     /// Asks the target node to fetch the package.
     pub(crate) fn pull(&self) {
-        drop(tokio::spawn(client::post(unit("app"), self.target_node.endpoint(), "/pull")));
+        drop(tokio::spawn(client::post(package_id("app"), self.target_node.endpoint(), "/pull")));
     }
 
     /// Cancels the job that pins the package, if there is one.
@@ -165,26 +165,26 @@ impl Fixture {
     }
 
     pub(crate) async fn create_again(&self) -> Result<(), String> {
-        client::create_again(&unit("app"), &self.coordinator.endpoint()).await
+        client::create_again(&package_id("app"), &self.coordinator.endpoint()).await
     }
 
     /// Returns the id of the operation that created the package, if the package exists.
-    async fn unit_op(&self) -> Option<String> {
-        let view = self.cluster.view(Scope::package(&unit("app"))).await;
-        view.get(&UnitKey::new(&unit("app"))).unwrap().map(|found| found.op.clone())
+    async fn package_op(&self) -> Option<String> {
+        let view = self.cluster.view(Scope::package(&package_id("app"))).await;
+        view.get(&PackageKey::new(&package_id("app"))).unwrap().map(|found| found.op.clone())
     }
 
     pub(crate) fn is_settled(&self) -> bool {
-        checks::is_settled(&self.view(), &unit("app"))
+        checks::is_settled(&self.view(), &package_id("app"))
     }
 
     /// Cleans up after dead nodes, as a dispatcher does after its grace period: deletes the records of their copies
     /// and, with `roll_back`, rolls back a create whose coordinator is dead. Without `roll_back`, a surviving node can
     /// complete the create.
     async fn reconcile(&self, roll_back: bool) {
-        let (app, kv) = (unit("app"), &*self.cluster.kv);
+        let (app, kv) = (package_id("app"), &*self.cluster.kv);
         let scope = Scope::package(&app);
-        if let Some(op) = self.unit_op().await
+        if let Some(op) = self.package_op().await
             && roll_back
         {
             let _ = commit(kv, &scope, |view| coordinator_lost(view, &app, &op)).await;
@@ -221,7 +221,7 @@ impl Fixture {
     }
 
     pub(crate) fn is_everywhere(&self) -> bool {
-        checks::is_everywhere(&self.view(), &unit("app"), &self.disks())
+        checks::is_everywhere(&self.view(), &package_id("app"), &self.disks())
     }
 
     pub(crate) fn is_nowhere(&self, operation: Operation) -> bool {

@@ -13,8 +13,8 @@ use kv_types::{
     Revision, Txn, TxnReply,
 };
 use parking_lot::Mutex;
-use records::keys::{CopyKey, UnitKey};
-use records::record::{Copy, CopyState, Unit, UnitState};
+use records::keys::{CopyKey, PackageKey};
+use records::record::{Copy, CopyState, Package, PackageState};
 use tokio::sync::Notify;
 
 /// The gRPC status code of the error that a dead node gets for every call.
@@ -85,14 +85,14 @@ fn read<T: Record>(bytes: &[u8]) -> Option<T> {
 /// Returns the step that a transaction performs, if any.
 fn step_of(txn: &Txn) -> Option<Step> {
     txn.success.iter().find_map(|op| match op {
-        Op::Put(put) if put.key.starts_with(UnitKey::PREFIX.as_bytes()) => {
-            let unit: Unit = read(&put.value)?;
-            Some(match unit.state {
-                UnitState::Creating if unit.manifest.is_none() || unit.uploading => Step::Reserve,
-                UnitState::Creating => Step::Announce,
-                UnitState::Ready => Step::Ready,
-                UnitState::Purging => Step::Abort,
-                UnitState::Removing => return None,
+        Op::Put(put) if put.key.starts_with(PackageKey::PREFIX.as_bytes()) => {
+            let package: Package = read(&put.value)?;
+            Some(match package.state {
+                PackageState::Creating if package.manifest.is_none() || package.uploading => Step::Reserve,
+                PackageState::Creating => Step::Announce,
+                PackageState::Ready => Step::Ready,
+                PackageState::Purging => Step::Abort,
+                PackageState::Removing => return None,
             })
         }
         Op::Put(put) if put.key.starts_with(CopyKey::PREFIX.as_bytes()) => {

@@ -27,11 +27,11 @@ impl Fixture {
     async fn without_grace(driver: Driver) -> (Self, TestNode, PackageRef) {
         let fixture = Self::new().await;
         let mut options = fixture.options("a");
-        options.host.flink_submissions = 1;
-        options.host.flink_main_grace = Duration::ZERO;
-        options.host.flink_forgotten_after = Duration::from_millis(1);
+        options.config.flink_submissions = 1;
+        options.config.flink_main_grace = Duration::ZERO;
+        options.config.flink_forgotten_after = Duration::from_millis(1);
         if driver == Driver::JarUpload {
-            options.host.flink_home.clear();
+            options.config.flink_home.clear();
         }
         let node = fixture.cluster.node_with(options).await;
         let program = deploy(&fixture.cluster, &node, "app").await;

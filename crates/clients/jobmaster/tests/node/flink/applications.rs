@@ -33,12 +33,12 @@ async fn start_with_watchdog(limit: Duration) -> (Orders, Arc<Processes>) {
     // The fake Flink never opens the JAR, so its content is a placeholder.
     let orders = Orders::new(cluster, b"not read", |options| {
         options.slots = 8;
-        options.host.flink_home = home;
-        options.host.flink_state_dir = state.display().to_string();
+        options.config.flink_home = home;
+        options.config.flink_state_dir = state.display().to_string();
         // Start the processes through Flink's scripts, which the fake installation replaces.
-        options.host.flink_direct_start = false;
-        options.host.flink_unresponsive_after = limit;
-        options.host.flink_start_timeout = limit;
+        options.config.flink_direct_start = false;
+        options.config.flink_unresponsive_after = limit;
+        options.config.flink_start_timeout = limit;
     });
     let mut orders = orders.await;
     let settings = [
@@ -310,10 +310,10 @@ async fn every_process_has_the_files_of_the_run_and_pins_them() {
     let (mut orders, _processes) = start().await;
     let files: [(&str, &[u8]); 1] = [("conf/app.yaml", b"topic")];
     let package = create_package(&orders.cluster, &orders.node, "settings", NO_QUERY, &files).await;
-    let unit = package.unit.clone();
+    let package_id = package.id.clone();
     // The option `files` puts a package's files into each process's working directory. A spec lists such packages in
     // `class_path` too, which *pins* them: their removal waits for the job.
-    orders.run.options.files = vec![unit.to_string()];
+    orders.run.options.files = vec![package_id.to_string()];
     orders.run.spec.class_path = vec![package];
     let job = orders.apply("v1").await;
     // Check the second TaskManager and the JobManager.
@@ -321,7 +321,13 @@ async fn every_process_has_the_files_of_the_run_and_pins_them() {
         let file = orders.path(&format!("a/jobs/{id}/1/cwd/conf/app.yaml"));
         until_is("the file", async || fs::read(&file).unwrap_or_default(), |bytes| bytes == b"topic").await;
         assert!(
-            orders.cluster.view(Scope::package(&unit)).await.get(&PinKey::new(&unit, &id)).unwrap().is_some()
+            orders
+                .cluster
+                .view(Scope::package(&package_id))
+                .await
+                .get(&PinKey::new(&package_id, &id))
+                .unwrap()
+                .is_some()
         );
     }
     orders.end().await;

@@ -91,8 +91,8 @@ impl Orders {
     /// Starts a node that has `jar` as a package. Nothing is applied yet.
     pub(crate) async fn new(cluster: Cluster, jar: &[u8], configure: impl FnOnce(&mut NodeOptions)) -> Self {
         let mut options = cluster.options("a");
-        options.host.flink_sample_interval = Duration::from_secs(2);
-        options.host.flink_forgotten_after = Duration::from_secs(1);
+        options.config.flink_sample_interval = Duration::from_secs(2);
+        options.config.flink_forgotten_after = Duration::from_secs(1);
         configure(&mut options);
         let node = cluster.node_with(options.clone()).await;
         let program = create_package(&cluster, &node, "contract", NO_QUERY, &[("app.jar", jar)]).await;
@@ -135,8 +135,8 @@ impl Orders {
 
     pub(crate) async fn second_node(&self) -> TestNode {
         let mut options = NodeOptions { name: "b".into(), ..self.options.clone() };
-        options.host.work_dir = self.path("b");
-        options.host.listen_node = Some(testkit::own_port());
+        options.config.work_dir = self.path("b");
+        options.config.listen_node = Some(testkit::own_port());
         self.cluster.node_with(options).await
     }
 

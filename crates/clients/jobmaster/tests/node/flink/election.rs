@@ -13,10 +13,10 @@ const LEADER: &str = include_str!("../../../../../domain/records/testdata/flink-
 async fn a_job_waits_for_a_leader_and_is_submitted_to_the_current_one() {
     let fixture = Fixture::new().await;
     let mut options = fixture.options("a");
-    options.host.flink_cluster_id = "/prices".into();
+    options.config.flink_cluster_id = "/prices".into();
     // A cluster id and a REST address are mutually exclusive, and the fixture has set an address.
-    assert!(options.host.flink_cluster().unwrap_err().to_string().contains("engine.flink.rest is set too"));
-    options.host.flink_rest.clear();
+    assert!(options.config.flink_cluster().unwrap_err().to_string().contains("engine.flink.rest is set too"));
+    options.config.flink_rest.clear();
     let node = fixture.cluster.node_with(options).await;
     let program = deploy(&fixture.cluster, &node, "app").await;
     let elect = async |address: &str| {

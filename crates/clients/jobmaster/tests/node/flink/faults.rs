@@ -18,7 +18,7 @@ async fn start() -> (Orders, Arc<FakeFlink>) {
     flink.memory().task_managers.insert("worker".into(), slots);
     let cluster = Cluster::without_placement().await;
     // The fake Flink never opens the JAR, so its content is a placeholder.
-    let orders = Orders::new(cluster, b"not read", |options| options.host.flink_rest = vec![address]).await;
+    let orders = Orders::new(cluster, b"not read", |options| options.config.flink_rest = vec![address]).await;
     (orders, flink)
 }
 

@@ -62,7 +62,7 @@ impl Fixture {
     async fn with_a_node_without_cli() -> (Self, TestNode, PackageRef) {
         let fixture = Self::new().await;
         let mut options = fixture.options("a");
-        options.host.flink_home = PathBuf::new();
+        options.config.flink_home = PathBuf::new();
         let a = fixture.cluster.node_with(options).await;
         let program = deploy(&fixture.cluster, &a, "app").await;
         (fixture, a, program)
@@ -70,8 +70,8 @@ impl Fixture {
 
     fn options(&self, name: &str) -> NodeOptions {
         let mut options = self.cluster.options(name);
-        options.host.flink_rest = vec![self.address.clone()];
-        options.host.flink_home = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fake-flink").into();
+        options.config.flink_rest = vec![self.address.clone()];
+        options.config.flink_home = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fake-flink").into();
         options
     }
 

@@ -34,7 +34,7 @@ async fn the_cli_gets_restore_settings_as_flags_and_the_path_prefix_in_a_url() {
     let fixture = Fixture::new().await;
     let mut options = fixture.options("a");
     let url = format!("http://{}/prefix", fixture.address);
-    options.host.flink_rest = vec![format!("{url}/")];
+    options.config.flink_rest = vec![format!("{url}/")];
     let node = fixture.cluster.node_with(options).await;
     let program = deploy(&fixture.cluster, &node, "app").await;
     for spec in specs_that_restore(&fixture, &program, flink_main::FAILS_WITH_COMMAND_LINE) {
@@ -72,13 +72,13 @@ async fn a_path_prefix_is_rejected_for_the_cli_of_flink_1_18() {
     let fixture = Fixture::new().await;
     let mut options = fixture.options("a");
     // The node reads the version of its Flink installation from the name of this JAR.
-    options.host.flink_home = fixture.flink.path().into();
+    options.config.flink_home = fixture.flink.path().into();
     fs::create_dir(fixture.flink.path().join("lib")).unwrap();
     fs::write(fixture.flink.path().join("lib/flink-dist-1.18.1.jar"), "").unwrap();
     // A trailing slash is not a prefix.
-    options.host.flink_rest = vec![format!("http://{}/", fixture.address)];
+    options.config.flink_rest = vec![format!("http://{}/", fixture.address)];
     options.check().unwrap();
-    options.host.flink_rest = vec![format!("{}/prefix", fixture.address)];
+    options.config.flink_rest = vec![format!("{}/prefix", fixture.address)];
     let error = options.check().unwrap_err().to_string();
     assert!(error.contains("path prefix") && error.contains("1.18"), "{error}");
 }

@@ -18,8 +18,8 @@ async fn start_tls_proxy(fixture: &Fixture, pki: &TestPki) -> NodeOptions {
     let mut options = fixture.options("a");
     let client = pki.issue("client", None);
     let flink_address = fixture.address.clone();
-    options.host.flink_rest = vec![format!("https://{}", listener.local_addr().unwrap())];
-    options.host.flink_tls =
+    options.config.flink_rest = vec![format!("https://{}", listener.local_addr().unwrap())];
+    options.config.flink_tls =
         FlinkTlsOptions { ca_file: pki.ca_file(), cert_file: client.cert, key_file: client.key };
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
@@ -40,7 +40,7 @@ async fn a_job_is_uploaded_and_monitored_over_mutual_tls() {
     let (fixture, pki) = (Fixture::new().await, TestPki::new());
     let mut options = start_tls_proxy(&fixture, &pki).await;
     // Without a Flink installation, the node uploads the JAR.
-    options.host.flink_home = PathBuf::new();
+    options.config.flink_home = PathBuf::new();
     let node = fixture.cluster.node_with(options).await;
     let program = deploy(&fixture.cluster, &node, "app").await;
     fixture.cluster.until_running(&fixture.admit(&program, flink_main::SUBMITS_JOB, &[]).await).await;

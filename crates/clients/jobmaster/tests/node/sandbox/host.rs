@@ -167,9 +167,9 @@ impl Host {
         if let Ok(descriptor) = std::env::var(GUARD) {
             options.guard = vec![format!("/proc/self/fd/{descriptor}").into()];
         }
-        options.host.java = self.path("java");
-        options.host.sandbox.mode = "required".into();
-        options.host.sandbox.write_paths = vec![self.path("shared")];
+        options.config.java = self.path("java");
+        options.config.sandbox.mode = "required".into();
+        options.config.sandbox.write_paths = vec![self.path("shared")];
         options
     }
 
@@ -226,7 +226,7 @@ impl Host {
 
     /// Returns the warning in the record of node `a`.
     pub(crate) async fn warning(&self) -> Option<String> {
-        let servers = records::nodes::live_servers(&self.cluster.view(Scope::nodes()).await).unwrap();
+        let servers = records::nodes::live_nodes(&self.cluster.view(Scope::nodes()).await).unwrap();
         let (_, record) = &servers[0];
         record.extra.get("isolation_warning").map(|text| text.as_str().unwrap().to_owned())
     }

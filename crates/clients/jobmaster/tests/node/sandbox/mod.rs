@@ -56,9 +56,9 @@ async fn a_job_reaches_only_its_own_files_and_the_shared_paths() {
     }
     host.write("etc/owner-only", "sesame", 0o600);
     let mut options = host.options();
-    options.host.sandbox.read_paths = vec![host.path("etc")];
-    options.host.sandbox.hidden_paths = vec![host.path("etc/node/password"), host.path("etc/other")];
-    options.host.sandbox.pass_env = vec!["SHARED_*".into()];
+    options.config.sandbox.read_paths = vec![host.path("etc")];
+    options.config.sandbox.hidden_paths = vec![host.path("etc/node/password"), host.path("etc/other")];
+    options.config.sandbox.pass_env = vec!["SHARED_*".into()];
     let (node, program) = host.start(options).await;
     assert_eq!(host.warning().await, None);
     deploy(&host.cluster, &node, "foreign").await;
@@ -142,8 +142,8 @@ async fn a_secret_stays_hidden_when_it_is_renewed_while_a_job_runs() {
         host.write(file, "old", 0o644);
     }
     let mut options = host.options();
-    options.host.sandbox.read_paths = vec![host.path("etc")];
-    options.host.sandbox.hidden_paths = vec![host.path("etc/tls.key"), host.path("etc/keys")];
+    options.config.sandbox.read_paths = vec![host.path("etc")];
+    options.config.sandbox.hidden_paths = vec![host.path("etc/tls.key"), host.path("etc/keys")];
     let (node, program) = host.start(options).await;
     let job =
         host.submit(&program, ": > $TOP/shared/started; await renewed; cd $TOP/etc; find . -type f").await;
@@ -166,7 +166,7 @@ async fn the_node_does_not_follow_symlinks_that_a_job_creates() {
     let before = snapshot_files(&host.top.join("replica"));
     let mut options = host.options();
     // In this mode the node checks `$JOB_CREATED_FILE`, which the job makes a dangling link.
-    options.host.created = "signal".into();
+    options.config.created = "signal".into();
     let (node, program) = host.start(options).await;
     // The job tries to replace the files that the node writes with links, and leaves an unreadable directory for the
     // node's cleanup.
@@ -199,7 +199,7 @@ async fn a_killed_guard_leaves_no_process_and_the_memory_limit_holds() {
     }
     let host = Host::new().await;
     let mut options = host.options();
-    options.host.limit_memory = Some(ByteSize(24 << 20));
+    options.config.limit_memory = Some(ByteSize(24 << 20));
     let (node, program) = host.start(options).await;
     kill_guard_and_expect_no_overlap(&host, &node, &program, ChildEnvironment::Cleared).await;
     // This script holds 64 MB in a variable.
@@ -260,9 +260,9 @@ async fn flinks_client_runs_in_the_sandbox() {
         host.write(file, "", 0o644);
     }
     let mut options = host.options();
-    options.host.flink_rest = vec![address];
-    options.host.flink_home = host.top.join("flink");
-    options.host.sandbox.hidden_paths = vec![host.path("flink/conf/client.key")];
+    options.config.flink_rest = vec![address];
+    options.config.flink_home = host.top.join("flink");
+    options.config.sandbox.hidden_paths = vec![host.path("flink/conf/client.key")];
     let (node, program) = host.start(options).await;
     let run = JobSpec { engine: Engine::Flink, ..spec(&program, "Main", &[]) };
     let run = configured(run, &[("s3.secret-key", "k"), ("env.java.opts.all", "-Ddb.password=p")]);
@@ -286,7 +286,7 @@ async fn a_jvm_runs_in_the_sandbox() {
     }
     let host = Host::new().await;
     let mut options = host.options();
-    options.host.java = "java".into();
+    options.config.java = "java".into();
     let pairs = [("env.java.opts.all", "-XshowSettings:properties -Da.secret=ö")];
     let (state, output) = hello(&host.cluster, options, &pairs).await;
     assert_eq!(state, JobState::Finished, "{output}");
@@ -303,8 +303,8 @@ async fn settings_that_would_undermine_the_sandbox_are_rejected() {
     std::os::unix::fs::symlink(host.path("keys"), host.path("shared/link")).unwrap();
     let error_after = |change: &dyn Fn(&mut jobmaster::SandboxConfig)| {
         let mut options = host.options();
-        options.host.sandbox.hidden_paths = vec![host.path("keys/tls.key")];
-        change(&mut options.host.sandbox);
+        options.config.sandbox.hidden_paths = vec![host.path("keys/tls.key")];
+        change(&mut options.config.sandbox);
         Node::check(&options).unwrap_err().to_string()
     };
     // The writable path is the test's whole directory, contains a hidden key, is in the work directory, or is absent.
@@ -324,7 +324,7 @@ async fn settings_that_would_undermine_the_sandbox_are_rejected() {
         assert!(error.contains(why), "{error}");
     }
     let mut options = host.options();
-    options.host.isolation = "user-namespace".into();
+    options.config.isolation = "user-namespace".into();
     assert_eq!(
         Node::check(&options).is_err(),
         geteuid().is_root(),

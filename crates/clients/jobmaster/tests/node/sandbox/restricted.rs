@@ -23,14 +23,14 @@ use super::{
 /// `confined` also accepts Landlock, `auto` uses what the host allows, and `off` uses no sandbox.
 fn secured(host: &Host, pki: &TestPki, mode: &str) -> NodeOptions {
     let mut options = host.options();
-    let (security, cert) = (&mut options.host.security, pki.issue("a", Some(Role::Node)));
+    let (security, cert) = (&mut options.config.security, pki.issue("a", Some(Role::Node)));
     security.cert_file = cert.cert.clone();
     security.key_file = cert.key.clone();
     security.ca_file = pki.ca_file();
     security.enable = true;
     // The certificate names no other loopback address.
-    options.host.listen_node = Some(([127, 0, 0, 1], 0).into());
-    options.host.sandbox.mode = mode.into();
+    options.config.listen_node = Some(([127, 0, 0, 1], 0).into());
+    options.config.sandbox.mode = mode.into();
     options
 }
 
@@ -81,8 +81,8 @@ async fn an_unprivileged_node_without_namespaces_confines_jobs_with_landlock() {
     let (host, pki) = (Host::new().await, TestPki::new());
     let mut options = secured(&host, &pki, "confined");
     // This isolation uses no namespaces, which leaves only Landlock.
-    options.host.isolation = "subreaper".into();
-    let key = options.host.security.key_file.display().to_string();
+    options.config.isolation = "subreaper".into();
+    let key = options.config.security.key_file.display().to_string();
     let (node, program) = host.start(options).await;
     let warning = host.warning().await.unwrap();
     assert!(warning.contains("under Landlock"), "{warning}");
@@ -129,7 +129,7 @@ async fn a_host_without_namespaces_and_landlock_runs_jobs_only_if_the_sandbox_is
     let (host, pki) = (Host::new().await, TestPki::new());
     let without_namespaces = |mode| {
         let mut options = secured(&host, &pki, mode);
-        options.host.isolation = "subreaper".into();
+        options.config.isolation = "subreaper".into();
         options
     };
     let started = Node::start(host.cluster.kv.clone(), without_namespaces("required"), Shutdown::new()).await;
@@ -169,7 +169,7 @@ async fn a_host_without_namespaces_and_landlock_runs_jobs_only_if_the_sandbox_is
 
     // Without `security.enable`, the mode `auto` uses no sandbox and gives no warning.
     let mut options = host.options();
-    options.host.sandbox.mode = "auto".into();
+    options.config.sandbox.mode = "auto".into();
     let node = host.cluster.node_with(options).await;
     assert_eq!(host.warning().await, None);
     let (allowed, denied) = ([SEE_NODES_SECRETS, SEE_INHERITED_DESCRIPTOR, "cat ../spec.json"], []);
@@ -191,9 +191,9 @@ async fn a_job_under_landlock_reads_a_file_that_the_host_has_replaced() {
     let hosts = host.write("etc/hosts", "old\n", 0o644);
     host.write("etc/hosts.secret", "secret\n", 0o644);
     let mut options = host.options();
-    options.host.sandbox.mode = "confined".into();
-    options.host.isolation = "subreaper".into();
-    options.host.sandbox.read_paths = vec![host.path("etc/hosts")];
+    options.config.sandbox.mode = "confined".into();
+    options.config.isolation = "subreaper".into();
+    options.config.sandbox.read_paths = vec![host.path("etc/hosts")];
     let (node, program) = host.start(options).await;
     let script = "cat $TOP/etc/hosts; : > $TOP/shared/started; await replaced; cat $TOP/etc/hosts; \
                   ! cat $TOP/etc/hosts.secret && ! (echo x >> $TOP/etc/hosts)";

@@ -40,11 +40,11 @@ fn with_flink(host: &Host) -> NodeOptions {
     fs::create_dir(host.path("volume")).unwrap();
     symlink("volume", host.path("state")).unwrap();
     let mut options = host.options();
-    options.host.flink_home = host.top.join("flink");
-    options.host.flink_state_dir = host.path("state");
+    options.config.flink_home = host.top.join("flink");
+    options.config.flink_state_dir = host.path("state");
     // Start Flink through the scripts above, instead of starting its JVM directly.
-    options.host.flink_direct_start = false;
-    options.host.sandbox.hidden_paths = vec![host.path("keys")];
+    options.config.flink_direct_start = false;
+    options.config.sandbox.hidden_paths = vec![host.path("keys")];
     options
 }
 
@@ -274,8 +274,8 @@ async fn an_application_can_read_only_its_start_state_under_landlock() {
     }
     let host = Host::new().await;
     let mut options = with_flink(&host);
-    options.host.sandbox.mode = "confined".into();
-    options.host.isolation = "subreaper".into();
+    options.config.sandbox.mode = "confined".into();
+    options.config.isolation = "subreaper".into();
     check_processes(&host, options).await;
 }
 

@@ -8,7 +8,7 @@ use crate::deployments::draft::Draft;
 use crate::jobs::{send, store_cancel_request};
 use crate::plan::TxnBuilder;
 use crate::record::{Application, CurrentJob, Goal, Job, JobPhase, NextJob, SnapshotAction};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::runs::{Admission, admit_run};
 
 impl Draft<'_> {

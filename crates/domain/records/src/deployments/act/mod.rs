@@ -12,7 +12,7 @@ use crate::keys::JobKey;
 use crate::names::JobId;
 use crate::plan::TxnBuilder;
 use crate::record::Job;
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 
 impl Draft<'_> {
     pub(crate) fn prepare(&mut self, preparation: Preparation) {

@@ -10,7 +10,7 @@ use crate::names::JobId;
 use crate::ownership::{Owned as _, Transferable as _, team_owner};
 use crate::plan::TxnBuilder;
 use crate::record::{Activity, CurrentJob, Hold, Job, JobPhase, RestoreMode, SavedState, Tracking};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::runs::admit_run;
 
 impl Draft<'_> {

@@ -19,7 +19,7 @@ use crate::deployments::timers::Moment;
 use crate::jobs::{owned_jobs, why_unplaceable};
 use crate::keys::{FlinkApplicationKey, JobKey};
 use crate::record::{CurrentJob, Goal, Hold, Job, JobRole, NextJob};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::runs::template::run_fields;
 use crate::runs::{Admission, new_job};
 use crate::view::View;

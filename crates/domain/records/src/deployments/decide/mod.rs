@@ -13,7 +13,7 @@ use super::decision::{JobDecision, KillReason, Wait};
 use super::situation::Situation;
 use crate::jobs::Restart;
 use crate::record::{CurrentJob, Goal, Job};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 
 /// What the user's requests mean for the live job.
 #[derive(Clone, Copy, PartialEq, Eq)]

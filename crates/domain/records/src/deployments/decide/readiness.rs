@@ -6,7 +6,7 @@ use crate::jobs::{default_flink_lines, why_unplaceable};
 use crate::keys::SecretKey;
 use crate::owner_rights::OwnerRights;
 use crate::record::CurrentJob;
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::runs::{Admission, new_job};
 
 /// The interval at which an obstacle is checked again.
@@ -26,7 +26,7 @@ impl Situation<'_> {
     pub(super) fn readiness(&self, replaced: Option<&CurrentJob>) -> Result<Readiness, Rejection> {
         let run = &self.desired()?.run;
         if let Some(package) = run.unpinned(self.view, &self.record.pin_holder())? {
-            return self.obstructed(Obstacle::PackageRemoved(package.unit.clone()));
+            return self.obstructed(Obstacle::PackageRemoved(package.id.clone()));
         }
         for name in run.options.secret_names(&run.spec.configuration) {
             if self.view.created_at(&SecretKey::new(&name))?.is_none() {

@@ -6,7 +6,7 @@ use crate::deployments::situation::Situation;
 use crate::deployments::validate::not_adoptable;
 use crate::keys::JobKey;
 use crate::record::{Goal, JobRole, SavedState, StartFrom};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::runs::Admission;
 
 impl Situation<'_> {

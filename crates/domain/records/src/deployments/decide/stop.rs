@@ -14,7 +14,7 @@ use crate::deployments::situation::Situation;
 use crate::deployments::timers::{Moment, Timers};
 use crate::jobs::{Restart, continuation};
 use crate::record::{Activity, CurrentJob, Job, SnapshotAction, SnapshotRequest, UpgradeMode};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 
 /// After this many failed savepoints in a row, a working job keeps running and the user's request fails.
 const MAX_FAILED_STOPS: u32 = 3;

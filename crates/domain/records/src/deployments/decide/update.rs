@@ -6,7 +6,7 @@ use crate::deployments::situation::Situation;
 use crate::deployments::timers::Moment;
 use crate::jobs::task_manager_capacity;
 use crate::record::{Application, CurrentJob, Job, display_wait_reason};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 
 /// The interval at which the free capacity is checked again for a job that has too little.
 const RECHECK_MS: u64 = 10_000;

@@ -5,7 +5,7 @@ use crate::deployments::timers::{FIRST_BACKOFF_MS, MAX_BACKOFF_MS, backoff_ms};
 use crate::jobs::{Continuation, MissingSnapshot, NEWEST_STATE, Restart, continuation};
 use crate::keys::NewestStateKey;
 use crate::record::{CurrentJob, Exit, FailedOn, Job, JobState, SavedState, SnapshotAction, keep_last};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 
 const MAX_UNCONFIRMED: usize = 4;
 /// A job that Flink has lost says little about its generation, unless that keeps happening.

@@ -3,7 +3,7 @@
 use crate::deployments::draft::Draft;
 use crate::keys::JobKey;
 use crate::record::{Application, FailedOn, JobRole, JobState, NextJob};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 
 impl Draft<'_> {
     /// Forgets a next job that has ended. That fails its generation, unless it is a check that has

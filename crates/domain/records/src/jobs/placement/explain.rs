@@ -3,8 +3,8 @@
 //! Release 0.6.0 recognizes parts of these texts, so [`crate::record::display_wait_reason`] rewords them for users.
 
 use super::fleet::Fleet;
+use super::node::{LiveNode, Shape};
 use super::queue::{Cause, LineKey};
-use super::server::{Server, Shape};
 use crate::quotas;
 use crate::record::{Capabilities, Capability, Cpus, Memory};
 
@@ -12,10 +12,9 @@ impl Fleet {
     /// Returns the wait reason of a job for which no node has the capacity now.
     pub(crate) fn explain(&self, shape: &Shape) -> String {
         let required = &shape.capabilities;
-        let capable: Vec<_> =
-            self.servers().iter().filter(|server| server.capabilities.covers(required)).collect();
+        let capable: Vec<_> = self.nodes().iter().filter(|node| node.capabilities.covers(required)).collect();
         match capable.len() {
-            count if count == self.servers().len() => among(capable, shape),
+            count if count == self.nodes().len() => among(capable, shape),
             0 => no_capable_node(required),
             _ => format!("{}, among the nodes with the capabilities {required}", among(capable, shape)),
         }
@@ -27,7 +26,7 @@ pub(super) fn describe(fleet: &Fleet, line: &LineKey, cause: Cause) -> String {
     match cause {
         Cause::Obstacle => line.obstacle.clone().unwrap_or_default(),
         Cause::Unsatisfiable | Cause::Busy => match &line.gang {
-            Some(gang) if fleet.servers().iter().any(|server| server.suits(&line.shape)) => {
+            Some(gang) if fleet.nodes().iter().any(|node| node.suits(&line.shape)) => {
                 let problem =
                     if cause == Cause::Busy { "the nodes are busy" } else { "the nodes are too small" };
                 format!("{problem}: the application needs {}", gang.describe(&line.shape))
@@ -54,8 +53,8 @@ pub(super) fn describe(fleet: &Fleet, line: &LineKey, cause: Cause) -> String {
 /// True if no node suits the jobs of a line, and some nodes lack their capabilities.
 pub(super) fn involves_capabilities(fleet: &Fleet, line: &LineKey, cause: Cause) -> bool {
     matches!(cause, Cause::Unsatisfiable | Cause::Busy)
-        && !fleet.servers().iter().any(|server| server.suits(&line.shape))
-        && fleet.servers().iter().any(|server| !server.capabilities.covers(&line.shape.capabilities))
+        && !fleet.nodes().iter().any(|node| node.suits(&line.shape))
+        && fleet.nodes().iter().any(|node| !node.capabilities.covers(&line.shape.capabilities))
 }
 
 /// True if a wait reason of this module ends once other jobs have ended.
@@ -90,38 +89,38 @@ fn no_capable_node(required: &Capabilities) -> String {
 }
 
 /// Names the first requirement that leaves no node.
-fn among(mut servers: Vec<&Server>, shape: &Shape) -> String {
-    if shape.needs_flink && !servers.iter().any(|server| server.has_flink) {
+fn among(mut nodes: Vec<&LiveNode>, shape: &Shape) -> String {
+    if shape.needs_flink && !nodes.iter().any(|node| node.has_flink) {
         return "no server node knows a Flink cluster: set engine.flink.rest and engine.flink.home".into();
     }
-    if servers.is_empty() {
+    if nodes.is_empty() {
         return "no server node lives: start a jobmaster or set single.enable=false".into();
     }
-    servers.retain(|server| !server.is_closed && (server.has_flink || !shape.needs_flink));
-    if servers.is_empty() {
+    nodes.retain(|node| !node.is_closed && (node.has_flink || !shape.needs_flink));
+    if nodes.is_empty() {
         return "every server node is being drained, is stopping or has no Java".into();
     }
-    servers.retain(|server| server.has_labels(shape));
-    if servers.is_empty() {
+    nodes.retain(|node| node.has_labels(shape));
+    if nodes.is_empty() {
         let labels: Vec<_> = shape.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
         return format!("no node can fit the job: none that takes jobs has the labels {}", labels.join(","));
     }
-    let fault = servers.iter().find_map(|server| server.fault_for(shape));
-    servers.retain(|server| server.fault_for(shape).is_none());
-    match (fault, too_large(&servers, shape)) {
-        (Some(fault), _) if !servers.iter().any(|server| server.suits(shape)) => {
+    let fault = nodes.iter().find_map(|node| node.fault_for(shape));
+    nodes.retain(|node| node.fault_for(shape).is_none());
+    match (fault, too_large(&nodes, shape)) {
+        (Some(fault), _) if !nodes.iter().any(|node| node.suits(shape)) => {
             format!("no working node can take the job: {fault}")
         }
-        (_, reason) => reason.unwrap_or_else(|| busy(&servers, shape)),
+        (_, reason) => reason.unwrap_or_else(|| busy(&nodes, shape)),
     }
 }
 
-fn too_large(servers: &[&Server], shape: &Shape) -> Option<String> {
+fn too_large(nodes: &[&LiveNode], shape: &Shape) -> Option<String> {
     let demand = shape.demand;
-    let most = |amount: fn(&Server) -> u64| servers.iter().map(|server| amount(server)).max().unwrap_or(0);
-    let slots = most(|server| server.capacity.slots);
-    let memory = most(|server| server.capacity.memory_bytes.min(server.job_memory_bytes.unwrap_or(u64::MAX)));
-    let cpu = most(|server| server.capacity.cpu_millis);
+    let most = |amount: fn(&LiveNode) -> u64| nodes.iter().map(|node| amount(node)).max().unwrap_or(0);
+    let slots = most(|node| node.capacity.slots);
+    let memory = most(|node| node.capacity.memory_bytes.min(node.job_memory_bytes.unwrap_or(u64::MAX)));
+    let cpu = most(|node| node.capacity.cpu_millis);
     let reason = if slots < demand.slots {
         return Some(format!("needs {} slots, largest node has {slots}", demand.slots));
     } else if memory < demand.memory_bytes {
@@ -130,7 +129,7 @@ fn too_large(servers: &[&Server], shape: &Shape) -> Option<String> {
     } else if cpu < demand.cpu_millis {
         let [needed, most] = [demand.cpu_millis, cpu].map(Cpus::from_millis);
         format!("it needs {needed} CPUs, and the largest node has {most}")
-    } else if servers.iter().any(|server| server.suits(shape)) {
+    } else if nodes.iter().any(|node| node.suits(shape)) {
         return None;
     } else {
         format!("none has all of {demand}")
@@ -138,9 +137,9 @@ fn too_large(servers: &[&Server], shape: &Shape) -> Option<String> {
     Some(format!("no node can fit the job: {reason}"))
 }
 
-fn busy(servers: &[&Server], shape: &Shape) -> String {
+fn busy(nodes: &[&LiveNode], shape: &Shape) -> String {
     let (needed, most_free) =
-        (shape.demand.slots, servers.iter().map(|server| server.free().slots).max().unwrap_or(0));
+        (shape.demand.slots, nodes.iter().map(|node| node.free().slots).max().unwrap_or(0));
     if most_free < needed {
         return format!("needs {needed} free slots, the freest node has {most_free}");
     }

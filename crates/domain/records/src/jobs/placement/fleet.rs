@@ -3,15 +3,15 @@
 use std::collections::HashMap;
 use std::ops::{Bound, Index};
 
+use super::node::{Holding, LiveNode, Shape};
 use super::ranking::{Ranking, Versions};
 use super::reservation::Outlook;
-use super::server::{Holding, Server, Shape};
 use crate::keys::JobOwnerKey;
 use crate::names::JobId;
 use crate::nodes;
 use crate::rank::rank;
 use crate::record::{Fault, Job, Node, NodeRef, TaskManager};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::version::is_too_old;
 use crate::view::View;
 
@@ -35,29 +35,29 @@ struct ShapeIndex {
 /// The live nodes, numbered from 0. It is built again when a registration or a drain changes.
 #[derive(Debug, Default)]
 pub(crate) struct Fleet {
-    servers: Vec<Server>,
+    nodes: Vec<LiveNode>,
     by_name: HashMap<String, usize>,
     versions: Versions,
     indexes: HashMap<Shape, ShapeIndex>,
 }
 
 impl Index<usize> for Fleet {
-    type Output = Server;
+    type Output = LiveNode;
 
-    fn index(&self, node: usize) -> &Server {
-        &self.servers[node]
+    fn index(&self, node: usize) -> &LiveNode {
+        &self.nodes[node]
     }
 }
 
 impl Fleet {
-    pub(crate) fn new(servers: Vec<Server>) -> Self {
-        let by_name = servers.iter().map(|server| server.id.node.clone()).zip(0..).collect();
-        Self { versions: Versions::new(servers.len()), servers, by_name, indexes: HashMap::new() }
+    pub(crate) fn new(nodes: Vec<LiveNode>) -> Self {
+        let by_name = nodes.iter().map(|node| node.id.node.clone()).zip(0..).collect();
+        Self { versions: Versions::new(nodes.len()), nodes, by_name, indexes: HashMap::new() }
     }
 
     /// Returns the nodes without any load. Scope: the nodes.
     pub(crate) fn idle(view: &View) -> Result<Self, Rejection> {
-        let live = nodes::live_servers(view)?;
+        let live = nodes::live_nodes(view)?;
         // If no node has Java, the job is placed anyway, so that its node reports the error.
         let java_is_needed = live.iter().any(|(_, node)| node.java.is_some());
         let is_open = |id: &NodeRef, node: &Node| {
@@ -66,12 +66,12 @@ impl Fleet {
             let is_unfit = has_no_java || is_too_old(&node.version);
             Ok::<_, Rejection>(!(node.stopping || is_unfit || nodes::is_draining(view, &id.node)?))
         };
-        let mut servers = Vec::new();
+        let mut nodes = Vec::new();
         for (id, node) in &live {
             let failed_tests = node.failed_tests(java_is_needed);
-            servers.push(Server { failed_tests, ..Server::new(id.clone(), node, !is_open(id, node)?) });
+            nodes.push(LiveNode { failed_tests, ..LiveNode::new(id.clone(), node, !is_open(id, node)?) });
         }
-        Ok(Self::new(servers))
+        Ok(Self::new(nodes))
     }
 
     /// Returns the nodes with the load of `jobs`. Scope: the nodes and the owners.
@@ -88,12 +88,12 @@ impl Fleet {
         Ok(fleet)
     }
 
-    pub(crate) fn servers(&self) -> &[Server] {
-        &self.servers
+    pub(crate) fn nodes(&self) -> &[LiveNode] {
+        &self.nodes
     }
 
-    pub(crate) fn into_servers(self) -> impl Iterator<Item = Server> {
-        self.servers.into_iter()
+    pub(crate) fn into_nodes(self) -> impl Iterator<Item = LiveNode> {
+        self.nodes.into_iter()
     }
 
     /// Returns the number of the node with this name, in this incarnation or, without one, in any.
@@ -117,30 +117,30 @@ impl Fleet {
 
     /// Returns the node of which a job holds capacity. It searches all nodes.
     pub(crate) fn holder_of(&self, id: &JobId) -> Option<usize> {
-        self.servers.iter().position(|server| server.jobs.contains_key(id))
+        self.nodes.iter().position(|node| node.jobs.contains_key(id))
     }
 
     /// Returns the node that a job is placed on, if that node can still claim it.
-    pub(crate) fn placed_on(&self, job: &Job, shape: &Shape) -> Option<&Server> {
+    pub(crate) fn placed_on(&self, job: &Job, shape: &Shape) -> Option<&LiveNode> {
         let placed = job.placed.as_ref()?;
-        Some(&self[self.find(&placed.node, Some(placed.incarnation))?]).filter(|server| server.suits(shape))
+        Some(&self[self.find(&placed.node, Some(placed.incarnation))?]).filter(|node| node.suits(shape))
     }
 
     pub(crate) fn hold(&mut self, node: usize, id: &JobId, holding: Holding) {
-        let server = &mut self.servers[node];
+        let live_node = &mut self.nodes[node];
         if holding.is_standby {
-            server.standbys.insert(id.clone(), holding);
+            live_node.standbys.insert(id.clone(), holding);
             return;
         }
-        server.used = server.used.plus(holding.demand);
-        server.jobs.insert(id.clone(), holding);
+        live_node.used = live_node.used.plus(holding.demand);
+        live_node.jobs.insert(id.clone(), holding);
         self.versions.touch(node);
     }
 
     pub(crate) fn release(&mut self, node: usize, id: &JobId) -> Option<Holding> {
-        let server = &mut self.servers[node];
-        let Some(holding) = server.jobs.remove(id) else { return server.standbys.remove(id) };
-        server.used = server.used.minus(holding.demand);
+        let live_node = &mut self.nodes[node];
+        let Some(holding) = live_node.jobs.remove(id) else { return live_node.standbys.remove(id) };
+        live_node.used = live_node.used.minus(holding.demand);
         self.versions.touch(node);
         Some(holding)
     }
@@ -156,22 +156,22 @@ impl Fleet {
     fn indexed<T>(
         &mut self,
         shape: &Shape,
-        read: impl FnOnce(&mut ShapeIndex, &[Server], &Versions) -> T,
+        read: impl FnOnce(&mut ShapeIndex, &[LiveNode], &Versions) -> T,
     ) -> T {
         if let Some(index) = self.indexes.get_mut(shape) {
-            return read(index, &self.servers, &self.versions);
+            return read(index, &self.nodes, &self.versions);
         }
-        let suits: Vec<bool> = self.servers.iter().map(|server| server.suits(shape)).collect();
+        let suits: Vec<bool> = self.nodes.iter().map(|node| node.suits(shape)).collect();
         let (is_satisfiable, fitting, outlooks) =
             (suits.contains(&true), Ranking::default(), Default::default());
         let index = ShapeIndex { suits, is_satisfiable, fitting, outlooks };
-        read(self.indexes.entry(shape.clone()).or_insert(index), &self.servers, &self.versions)
+        read(self.indexes.entry(shape.clone()).or_insert(index), &self.nodes, &self.versions)
     }
 
     /// Returns whether a node suits the shape, and whether one has the capacity for it now.
     pub(crate) fn availability(&mut self, shape: &Shape) -> (bool, bool) {
-        self.indexed(shape, |index, servers, versions| {
-            (index.is_satisfiable, !fitting(index, shape, servers, versions).is_empty())
+        self.indexed(shape, |index, nodes, versions| {
+            (index.is_satisfiable, !fitting(index, shape, nodes, versions).is_empty())
         })
     }
 
@@ -185,9 +185,9 @@ impl Fleet {
         is_allowed: impl Fn(usize) -> bool,
     ) -> Option<usize> {
         let hash = rank(job.as_str(), "");
-        self.indexed(shape, |index, servers, versions| {
-            let order = fitting(index, shape, servers, versions);
-            let best = |is_preferred: &dyn Fn(&Server) -> bool| {
+        self.indexed(shape, |index, nodes, versions| {
+            let order = fitting(index, shape, nodes, versions);
+            let best = |is_preferred: &dyn Fn(&LiveNode) -> bool| {
                 let mut below = Bound::Unbounded;
                 loop {
                     let ((slots, _), _) = *order.range((Bound::Unbounded, below)).next_back()?;
@@ -195,18 +195,19 @@ impl Fleet {
                         (((slots, 0), 0), ((slots, hash), 0), ((slots, u64::MAX), usize::MAX));
                     let ties =
                         order.range(middle..=last).chain(order.range(first..middle)).map(|(_, node)| *node);
-                    let ties = ties.filter(|node| is_allowed(*node) && is_preferred(&servers[*node]));
-                    match ties.take(TIES).max_by_key(|node| rank(job.as_str(), &servers[*node].id.node)) {
+                    let ties = ties.filter(|node| is_allowed(*node) && is_preferred(&nodes[*node]));
+                    match ties.take(TIES).max_by_key(|node| rank(job.as_str(), &nodes[*node].id.node)) {
                         Some(node) => return Some(node),
                         None => below = Bound::Excluded(first),
                     }
                 }
             };
-            let has_passed = |server: &Server| server.failed_test_of(shape).is_none();
-            let is_first_choice = |server: &Server| !last_resort.contains(&server.id) && has_passed(server);
-            best(&|server| is_first_choice(server) && server.fits_beside_standbys(shape))
+            let has_passed = |live_node: &LiveNode| live_node.failed_test_of(shape).is_none();
+            let is_first_choice =
+                |live_node: &LiveNode| !last_resort.contains(&live_node.id) && has_passed(live_node);
+            best(&|live_node| is_first_choice(live_node) && live_node.fits_beside_standbys(shape))
                 .or_else(|| best(&is_first_choice))
-                .or_else(|| best(&|server| has_passed(server) && server.fits_beside_standbys(shape)))
+                .or_else(|| best(&|live_node| has_passed(live_node) && live_node.fits_beside_standbys(shape)))
                 .or_else(|| best(&has_passed))
                 .or_else(|| best(&|_| true))
         })
@@ -250,10 +251,10 @@ impl Fleet {
             Some(last) => last.epoch,
             None => job.task_manager().map(|own| own.replaces_epoch).filter(|epoch| *epoch > 0)?,
         };
-        let has_restarted = |server: &Server| {
-            server.id.incarnation > epoch && now_ms.abs_diff(server.started_at_ms) < MAINTENANCE_MS
+        let has_restarted = |live_node: &LiveNode| {
+            live_node.id.incarnation > epoch && now_ms.abs_diff(live_node.started_at_ms) < MAINTENANCE_MS
         };
-        let restarted: Vec<bool> = self.servers.iter().map(has_restarted).collect();
+        let restarted: Vec<bool> = self.nodes.iter().map(has_restarted).collect();
         self.choose(shape, id, &[], |node| restarted[node] && is_allowed(node))
     }
 
@@ -273,8 +274,8 @@ impl Fleet {
             return last;
         }
         let has_sibling =
-            |server: &Server| server.jobs.values().any(|it| it.application == Some(application));
-        let taken: Vec<bool> = self.servers.iter().map(has_sibling).collect();
+            |live_node: &LiveNode| live_node.jobs.values().any(|it| it.application == Some(application));
+        let taken: Vec<bool> = self.nodes.iter().map(has_sibling).collect();
         self.choose(shape, id, &[], |node| !taken[node] && Some(node) != last && is_allowed(node))
     }
 
@@ -285,12 +286,12 @@ impl Fleet {
         long_running_before_ms: u64,
         is_allowed: impl Fn(usize) -> bool,
     ) -> Option<usize> {
-        self.indexed(shape, |ShapeIndex { suits, outlooks, .. }, servers, versions| {
+        self.indexed(shape, |ShapeIndex { suits, outlooks, .. }, nodes, versions| {
             if outlooks.1 != long_running_before_ms {
                 *outlooks = (Ranking::default(), long_running_before_ms);
             }
             let outlook = |node: usize| {
-                suits[node].then(|| Outlook::of(&servers[node], shape.demand, long_running_before_ms))
+                suits[node].then(|| Outlook::of(&nodes[node], shape.demand, long_running_before_ms))
             };
             outlooks.0.current(versions, outlook).iter().map(|(_, node)| *node).find(|node| is_allowed(*node))
         })
@@ -300,11 +301,11 @@ impl Fleet {
 fn fitting<'a>(
     ShapeIndex { suits, fitting, .. }: &'a mut ShapeIndex,
     shape: &Shape,
-    servers: &[Server],
+    nodes: &[LiveNode],
     versions: &Versions,
 ) -> &'a std::collections::BTreeSet<((u64, u64), usize)> {
     fitting.current(versions, |node| {
-        let (server, free) = (&servers[node], servers[node].free());
-        (suits[node] && shape.demand.fits_in(free)).then(|| (free.slots, rank("", &server.id.node)))
+        let (live_node, free) = (&nodes[node], nodes[node].free());
+        (suits[node] && shape.demand.fits_in(free)).then(|| (free.slots, rank("", &live_node.id.node)))
     })
 }

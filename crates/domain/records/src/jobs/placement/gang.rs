@@ -3,14 +3,14 @@
 use kv_client::Stored;
 
 use super::fleet::Fleet;
-use super::server::{Server, Shape};
+use super::node::{LiveNode, Shape};
 use crate::jobs::drive::{Step, place_step};
 use crate::jobs::task_manager::{create_task_manager, new_task_manager, task_managers_per_transaction};
 use crate::keys::NodeKey;
 use crate::names::JobId;
 use crate::plan::TxnBuilder;
 use crate::record::{Job, NodeRef, Placed, Resources};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 
 /// The TaskManagers of an application that has not been placed yet.
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -40,16 +40,15 @@ impl Gang {
 
     /// True if the nodes could take all TaskManagers beside a JobManager, once they are idle.
     pub(crate) fn fits(&self, fleet: &Fleet, job_manager: &Shape) -> bool {
-        let fitting = |server: &Server, taken: Resources| {
-            let amounts = server.capacity.minus(taken).amounts().into_iter().zip(self.shape.demand.amounts());
+        let fitting = |node: &LiveNode, taken: Resources| {
+            let amounts = node.capacity.minus(taken).amounts().into_iter().zip(self.shape.demand.amounts());
             let count = amounts.filter_map(|(free, each)| free.checked_div(each)).min().unwrap_or(0);
-            if server.suits(&self.shape) { count.min(self.count as u64) } else { 0 }
+            if node.suits(&self.shape) { count.min(self.count as u64) } else { 0 }
         };
-        let idle = |server| fitting(server, Resources::default());
-        let hosts = fleet.servers().iter().filter(|server| server.suits(job_manager));
-        let displaced =
-            hosts.map(|server| idle(server) - fitting(server, job_manager.demand)).min().unwrap_or(0);
-        fleet.servers().iter().map(idle).sum::<u64>() - displaced >= self.count as u64
+        let idle = |node| fitting(node, Resources::default());
+        let hosts = fleet.nodes().iter().filter(|node| node.suits(job_manager));
+        let displaced = hosts.map(|node| idle(node) - fitting(node, job_manager.demand)).min().unwrap_or(0);
+        fleet.nodes().iter().map(idle).sum::<u64>() - displaced >= self.count as u64
     }
 
     pub(crate) fn describe(&self, job_manager: &Shape) -> String {

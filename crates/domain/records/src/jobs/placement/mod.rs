@@ -13,7 +13,7 @@
 //! | `queue` | the waiting jobs, in lines of jobs that wait for the same thing |
 //! | `fleet`, `ranking` | the nodes with their load; their order for each shape of job |
 //! | `reservation`, `explain` | when a node will have capacity for a job; the wait reasons |
-//! | `server` | one node, and what a job needs of it |
+//! | `node` | one node, and what a job needs of it |
 //! | `trial` | the same test for one job that is not admitted yet |
 //!
 //! A round costs time for each changed record, each line and each standby JobManager, but not for each node or waiting job.
@@ -21,18 +21,18 @@
 mod explain;
 mod fleet;
 mod gang;
+mod node;
 mod pass;
 mod queue;
 mod ranking;
 mod reservation;
 mod scheduler;
-mod server;
 mod trial;
 
 pub(crate) use explain::is_queued;
 pub(crate) use fleet::Fleet;
+pub(crate) use node::{LiveNode, Shape};
 pub use scheduler::{CLAIM_WITHIN, Planned, Round, STATUS_DELAY, STEP_IN_AFTER, Scheduled, Scheduler};
-pub(crate) use server::{Server, Shape};
 pub(crate) use trial::{
     Unplaceable, default_flink_lines, owned_jobs, task_manager_capacity, why_unplaceable,
 };

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use super::fleet::Fleet;
 use super::gang::{Gang, Members};
+use super::node::{Holding, LiveNode, Shape};
 use super::queue::{Cause, LineKey, Partner, Queue};
 use super::reservation::{Reservation, long_running_before};
-use super::server::{Holding, Server, Shape};
 use crate::names::JobId;
 use crate::quotas;
 use crate::record::{Caps, Job, JobRole, Resources, TaskManager};
@@ -191,13 +191,13 @@ impl<'a> Pass<'a> {
             return Err(Cause::Busy);
         }
         let fits: Vec<bool> =
-            self.fleet.servers().iter().map(|server| server.fits_beside_standbys(&key.shape)).collect();
+            self.fleet.nodes().iter().map(|live_node| live_node.fits_beside_standbys(&key.shape)).collect();
         let own_zone = self.fleet[leader].zone();
-        let is_apart = |server: &Server| {
-            server.zone().zip(own_zone).is_some_and(|(zone, own)| zone != own)
-                && !job.unfit.contains(&server.id)
+        let is_apart = |live_node: &LiveNode| {
+            live_node.zone().zip(own_zone).is_some_and(|(zone, own)| zone != own)
+                && !job.unfit.contains(&live_node.id)
         };
-        let apart: Vec<bool> = self.fleet.servers().iter().map(is_apart).collect();
+        let apart: Vec<bool> = self.fleet.nodes().iter().map(is_apart).collect();
         let mut choose = |is_allowed: &dyn Fn(usize) -> bool| {
             self.fleet.choose_for((id, job), &key.shape, self.now_ms, is_allowed)
         };

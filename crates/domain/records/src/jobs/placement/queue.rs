@@ -8,7 +8,7 @@ use std::sync::Arc;
 use kv_types::Revision;
 
 use super::gang::Gang;
-use super::server::Shape;
+use super::node::Shape;
 use crate::names::JobId;
 use crate::record::{Caps, Job, JobRole};
 

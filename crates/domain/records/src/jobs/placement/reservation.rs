@@ -1,6 +1,6 @@
 //! Finds out when a busy node will have capacity for a job, and which later jobs would not delay that.
 
-use super::server::{Holding, Server};
+use super::node::{Holding, LiveNode};
 use crate::record::Resources;
 
 /// A job without a time limit is not expected to keep running before it has run for this long.
@@ -28,15 +28,13 @@ pub(super) struct Outlook {
 }
 
 impl Outlook {
-    pub(crate) fn of(server: &Server, demand: Resources, long_running_before_ms: u64) -> Self {
-        let services = server
-            .jobs
-            .values()
-            .filter(|job| job.until_ms.is_none() && job.since_ms < long_running_before_ms);
-        let left = services.fold(server.capacity, |left, job| left.minus(job.demand));
-        let missing = demand.minus(server.free()).amounts().into_iter().zip(demand.amounts());
+    pub(crate) fn of(node: &LiveNode, demand: Resources, long_running_before_ms: u64) -> Self {
+        let services =
+            node.jobs.values().filter(|job| job.until_ms.is_none() && job.since_ms < long_running_before_ms);
+        let left = services.fold(node.capacity, |left, job| left.minus(job.demand));
+        let missing = demand.minus(node.free()).amounts().into_iter().zip(demand.amounts());
         Self {
-            start_ms: guaranteed_start(server, demand).map_or(u64::MAX, |(at, _)| at),
+            start_ms: guaranteed_start(node, demand).map_or(u64::MAX, |(at, _)| at),
             is_blocked_by_services: !demand.fits_in(left),
             shortfall: missing
                 .map(|(missing, needed)| missing.saturating_mul(1000) / needed.max(1))
@@ -47,13 +45,13 @@ impl Outlook {
 }
 
 /// Returns the time by which enough of the node's jobs have reached their time limits, and what is free then.
-fn guaranteed_start(server: &Server, demand: Resources) -> Option<(u64, Resources)> {
-    let mut ends: Vec<_> = server.jobs.values().filter_map(|job| Some((job.until_ms?, job.demand))).collect();
+fn guaranteed_start(node: &LiveNode, demand: Resources) -> Option<(u64, Resources)> {
+    let mut ends: Vec<_> = node.jobs.values().filter_map(|job| Some((job.until_ms?, job.demand))).collect();
     ends.sort_by_key(|(at, _)| *at);
-    let mut used = server.used;
+    let mut used = node.used;
     ends.into_iter().find_map(|(at, released)| {
         used = used.minus(released);
-        Some((at, server.capacity.minus(used))).filter(|(_, free)| demand.fits_in(*free))
+        Some((at, node.capacity.minus(used))).filter(|(_, free)| demand.fits_in(*free))
     })
 }
 
@@ -67,9 +65,9 @@ pub(super) struct Reservation {
 }
 
 impl Reservation {
-    pub(crate) fn new(server: &Server, demand: Resources) -> Self {
-        let start = guaranteed_start(server, demand);
-        let free = start.map_or_else(|| server.free(), |(_, free)| free);
+    pub(crate) fn new(node: &LiveNode, demand: Resources) -> Self {
+        let start = guaranteed_start(node, demand);
+        let free = start.map_or_else(|| node.free(), |(_, free)| free);
         Self { start_ms: start.map(|(at, _)| at), spare: free.minus(demand) }
     }
 

@@ -6,15 +6,15 @@ use kv_client::Stored;
 use super::explain::{describe, involves_capabilities};
 use super::fleet::Fleet;
 use super::gang::Gang;
+use super::node::Shape;
 use super::pass::{Accounts, Pass};
 use super::queue::LineKey;
-use super::server::Shape;
 use crate::jobs::task_manager::{MAX_TASK_MANAGERS, new_task_manager};
 use crate::keys::{JobKey, JobOwnerKey, QuotaKey};
 use crate::names::JobId;
 use crate::quotas;
 use crate::record::{Caps, Job, TaskManager};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// Why a job would have to wait.
@@ -121,6 +121,6 @@ fn beside(
 /// Returns the lines of Flink that are the default of a node that could run this JobManager. Scope: the nodes.
 pub(crate) fn default_flink_lines(view: &View, job: &Job) -> Result<Vec<String>, Rejection> {
     let shape = Shape::of(job);
-    let suitable = Fleet::idle(view)?.into_servers().filter(|server| server.suits(&shape));
-    Ok(suitable.filter_map(|server| server.flink_line).collect())
+    let suitable = Fleet::idle(view)?.into_nodes().filter(|node| node.suits(&shape));
+    Ok(suitable.filter_map(|node| node.flink_line).collect())
 }

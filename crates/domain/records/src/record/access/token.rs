@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::record::Attested;
 use crate::record::fields::fields;
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 
 /// What a user of the REST API may do. Each role includes the ones before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, utoipa::ToSchema)]

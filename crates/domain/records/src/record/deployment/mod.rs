@@ -19,7 +19,7 @@ use self::problem::HealthState;
 use self::scaling::DeploymentScaling;
 use self::stored::StoredDeployment;
 use super::fields::fields;
-use crate::names::{JobId, UnitId};
+use crate::names::{JobId, PackageId};
 use crate::record::{PinnedRuns, RunTemplate, StatePolicy, TimeLimit, keep_last};
 
 /// Why a deployment cannot trust its record after a restore.
@@ -274,8 +274,8 @@ impl Deployment {
     }
 
     /// Returns the packages of all its generations.
-    pub(crate) fn pinned(&self) -> BTreeSet<UnitId> {
-        self.generations.iter().flat_map(|it| it.run.packages()).map(|it| it.unit.clone()).collect()
+    pub(crate) fn pinned(&self) -> BTreeSet<PackageId> {
+        self.generations.iter().flat_map(|it| it.run.packages()).map(|it| it.id.clone()).collect()
     }
 
     /// True if its jobs run on Flink.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::record::Exit;
 
-/// A value of [`Exit::class`]. Its stored text is derived from the variant's name, so no variant may be renamed.
+/// A value of [`Exit::class`]. Its stored text is derived from the name of the variant, and must not change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum ExitClass {
@@ -59,13 +59,15 @@ pub enum ExitClass {
     /// A package was removed by force.
     PackageRemoved,
     /// A new JobManager would continue from older state than the job has committed.
-    RecoveryRefused,
+    #[serde(rename = "RECOVERY_REFUSED")]
+    RecoveryRejected,
     /// The job was ended after a restore of the store.
     Restored,
     /// The job has reached its time limit.
     TimeLimit,
     /// A package is not ready.
-    UnitNotReady,
+    #[serde(rename = "UNIT_NOT_READY")]
+    PackageNotReady,
     /// The node has killed a process that did not start or respond in time.
     Unresponsive,
     /// The session cluster does not suit the job.

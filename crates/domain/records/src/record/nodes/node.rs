@@ -121,7 +121,7 @@ impl Node {
     }
 
     /// True for a node, which stores packages and runs jobs.
-    pub fn is_server(&self) -> bool {
+    pub fn runs_jobs(&self) -> bool {
         self.roles.contains(&Role::Jobmaster)
     }
     /// True if the process serves the REST API.

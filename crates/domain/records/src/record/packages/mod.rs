@@ -2,5 +2,5 @@
 
 pub(super) mod copy;
 pub(super) mod manifest;
+pub(super) mod package;
 pub(super) mod references;
-pub(super) mod unit;

@@ -3,7 +3,7 @@
 use kv_client::{Extra, Record};
 use serde::{Deserialize, Serialize};
 
-use crate::names::{TriggerId, UnitId};
+use crate::names::{PackageId, TriggerId};
 use crate::record::fields::fields;
 
 /// `/icp/pin/<name>/<version>/<job>`: lets an admitted job start and restart on a package, even during a safe removal.
@@ -54,7 +54,8 @@ pub struct Req {
     /// The kind of request: `create`, `register`, or `notice` for one that tells a node to read the package.
     pub kind: String,
     /// The package that the request is for.
-    pub unit: UnitId,
+    #[serde(rename = "unit")]
+    pub package: PackageId,
     /// The package's operation id.
     pub op: String,
     /// The outcome so far.
@@ -76,7 +77,8 @@ impl Record for Req {}
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Jar {
     /// The package that holds the JAR.
-    pub unit: UnitId,
+    #[serde(rename = "unit")]
+    pub package: PackageId,
     /// The package's operation id.
     pub op: String,
     /// The base name as uploaded.

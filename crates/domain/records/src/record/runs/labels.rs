@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::record::{Job, Run};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 
 /// The labels of a run request, within their limits.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -13,7 +13,7 @@ use super::labels::Labels;
 use super::quantity::{Cpus, Memory, TimeLimit};
 use crate::record::fields::unreadable;
 use crate::record::{Mode, StatedRequest};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 
 /// What a submitter states about a run beyond Flink's request. A retry must state the same.
 // Each field is stored under its JSON name in the `extra` of the run, the job and the token. The functions below work

@@ -9,7 +9,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 
 /// An amount of memory, such as `2GiB`. A number alone is bytes, and every unit is a power of 1024.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, utoipa::ToSchema)]

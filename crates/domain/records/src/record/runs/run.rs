@@ -6,7 +6,7 @@ use kv_client::{Extra, Record};
 use kv_types::Revision;
 use serde::{Deserialize, Serialize};
 
-use crate::names::{JobId, UnitId};
+use crate::names::{JobId, PackageId};
 use crate::record::RunCode;
 use crate::record::fields::{fields, is_default};
 
@@ -73,7 +73,8 @@ impl StatedRequest {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PackageRef {
     /// The package's name and version.
-    pub unit: UnitId,
+    #[serde(rename = "unit")]
+    pub id: PackageId,
     /// The package's operation id.
     pub op: String,
 }

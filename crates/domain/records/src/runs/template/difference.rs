@@ -15,7 +15,7 @@ use crate::keys::PinKey;
 use crate::launch::LaunchSettings;
 use crate::names::JobId;
 use crate::record::{Capability, ENV_PREFIX, RunTemplate};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// The parts of a template whose fields count as fields of the run. If two have a field, the later part's value counts.
@@ -104,7 +104,7 @@ pub fn run_fields(run: &RunTemplate) -> BTreeMap<String, String> {
     let files = run.options.files.iter().map(|text| ("files", text));
     for ((key, text), package) in libraries.chain(files).zip(&run.spec.class_path) {
         if let Some(name) = unversioned_name(text) {
-            fields.insert(format!("run.{key}.{name}"), package.unit.version.clone());
+            fields.insert(format!("run.{key}.{name}"), package.id.version.clone());
         }
     }
     let variables = format!("run.config.{ENV_PREFIX}");
@@ -134,10 +134,10 @@ impl RunTemplate {
         let mut fields = run_fields(self);
         for package in self.packages() {
             // A view that lacks the pin was selected before this run was stored with its pins.
-            if view.knows(&PinKey::new(&package.unit, holder)) && !is_pinned(view, holder, package)? {
+            if view.knows(&PinKey::new(&package.id, holder)) && !is_pinned(view, holder, package)? {
                 let field =
                     if self.spec.jar_package() == Some(package) { "run.jar" } else { "run.classpath" };
-                *fields.entry(field.into()).or_default() += &format!(" ({} was removed)", package.unit);
+                *fields.entry(field.into()).or_default() += &format!(" ({} was removed)", package.id);
             }
         }
         Ok(fields)

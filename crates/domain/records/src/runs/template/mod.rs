@@ -8,12 +8,12 @@ use kv_types::LeaseId;
 pub use self::difference::{Difference, run_fields};
 pub(crate) use self::difference::{between, flatten};
 use super::Admission;
-use crate::keys::{PinKey, UnitKey};
+use crate::keys::{PackageKey, PinKey};
 use crate::names::{JobId, TriggerId};
 use crate::packages::guard_ready;
 use crate::plan::TxnBuilder;
 use crate::record::{NodeRef, PackageRef, Pin, PinnedRuns, RunTemplate};
-use crate::refusal::Rejection;
+use crate::rejection::Rejection;
 use crate::time::Now;
 use crate::view::{Scope, View};
 
@@ -63,7 +63,7 @@ impl<'a> PinnedRuns<'a> {
     pub fn add_to(&self, scope: Scope) -> Scope {
         self.runs
             .iter()
-            .fold(scope, |scope, run| scope.and_key(&PinKey::new(&run.spec.program.unit, &self.holder)))
+            .fold(scope, |scope, run| scope.and_key(&PinKey::new(&run.spec.program.id, &self.holder)))
     }
 
     /// Returns the runs whose JAR is still pinned, so that an equal JAR is not stored again.
@@ -75,7 +75,7 @@ impl<'a> PinnedRuns<'a> {
 }
 
 fn is_pinned(view: &View, holder: &JobId, package: &PackageRef) -> Result<bool, Rejection> {
-    Ok(view.get(&PinKey::new(&package.unit, holder))?.is_some_and(|pin| pin.op == package.op))
+    Ok(view.get(&PinKey::new(&package.id, holder))?.is_some_and(|pin| pin.op == package.op))
 }
 
 impl RunTemplate {
@@ -99,7 +99,7 @@ impl RunTemplate {
     pub(crate) fn add_packages(&self, scope: Scope, holder: &JobId) -> Scope {
         // One transaction could not read those of a run that validation is going to reject.
         self.packages().into_iter().take(MAX_PACKAGES).fold(scope, |scope, package| {
-            scope.and_key(&UnitKey::new(&package.unit)).and_key(&PinKey::new(&package.unit, holder))
+            scope.and_key(&PackageKey::new(&package.id)).and_key(&PinKey::new(&package.id, holder))
         })
     }
 
@@ -107,7 +107,7 @@ impl RunTemplate {
     pub(crate) fn add_pins(&self, scope: Scope, holder: &JobId) -> Scope {
         self.packages()
             .into_iter()
-            .fold(scope, |scope, package| scope.and_key(&PinKey::new(&package.unit, holder)))
+            .fold(scope, |scope, package| scope.and_key(&PinKey::new(&package.id, holder)))
     }
 
     /// Returns a package that has lost its pin, because it was removed by force.
@@ -129,7 +129,7 @@ impl RunTemplate {
         name: &str,
     ) -> Result<TxnBuilder, Rejection> {
         for package in self.packages() {
-            let key = PinKey::new(&package.unit, holder);
+            let key = PinKey::new(&package.id, holder);
             // The scope cannot have the pin of a version that was resolved from the same view.
             if !view.knows(&key) || !is_pinned(view, holder, package)? {
                 let pin = Pin {

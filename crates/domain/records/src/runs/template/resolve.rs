@@ -5,7 +5,7 @@ use crate::audience::Audience;
 use crate::names::{JobId, LATEST};
 use crate::packages::resolve_for;
 use crate::record::RunTemplate;
-use crate::refusal::{Class, Rejection};
+use crate::rejection::{Class, Rejection};
 use crate::view::{Scope, View};
 
 /// Returns the name in `NAME` or `NAME:latest`.

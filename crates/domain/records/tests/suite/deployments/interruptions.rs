@@ -135,7 +135,7 @@ fn the_cause_of_an_outage_is_updated_once_a_node_is_available() {
     assert!(cause(&model, ProblemKind::NotRunning).starts_with("no node is registered"));
 
     // `kill_node` starts a node with Flink, and needs a live one to replace.
-    model.node = model.world.server("n");
+    model.node = model.world.node("n");
     model.kill_node();
     schedule(&model, &id);
     assert!(matches!(model.job_record(), Job { placed: Some(_), waiting: None, .. }));
@@ -163,7 +163,7 @@ fn a_cause_is_not_rewritten_while_dispatchers_run_different_versions() {
         model.world.must(|view| nodes::update(view, &me, &node));
     }
     // With dispatchers of one version, these steps would change the cause, as in the test above.
-    model.node = model.world.server("n");
+    model.node = model.world.node("n");
     model.kill_node();
     schedule(&model, &id);
     reconcile_after_secs(&mut model, 1);

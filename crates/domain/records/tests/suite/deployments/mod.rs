@@ -112,10 +112,10 @@ fn the_old_job_runs_until_the_new_one_can_start() {
 #[test]
 fn a_rollback_keeps_its_package_despite_a_removal_and_many_failed_generations() {
     let mut model = Model::running();
-    let removal = Remove { unit: model.program.unit.clone(), op: None, reason: String::new() };
+    let removal = Remove { package: model.program.id.clone(), op: None, reason: String::new() };
     let rejection = model.world.rejection_of(|view| packages::remove(view, &removal));
     assert!(rejection.text.contains(&format!("is held by deployment {}", key().name)), "{rejection}");
-    model.world.remove_despite_holders(&removal.unit);
+    model.world.remove_despite_holders(&removal.package);
     for _ in 0..12 {
         model.apply(CANNOT_RESTORE);
         model.until_status(Status::Running);

@@ -120,8 +120,8 @@ pub(crate) fn key() -> DeploymentKey {
 
 /// Starts a node with 8 GiB.
 fn flink_node(world: &World, flink_versions: &[&str], config: Config) -> Proc {
-    let server = world.server("n");
-    let mut record = node(&[Role::Jobmaster], DEFAULT_SLOTS, &format!("n-{}", server.lease));
+    let process = world.node("n");
+    let mut record = node(&[Role::Jobmaster], DEFAULT_SLOTS, &format!("n-{}", process.lease));
     let (mut capabilities, mut offer) = (Capabilities::default(), Offer::default());
     flink_versions.iter().for_each(|line| capabilities.insert_flink(line));
     if config.holds_jobs {
@@ -133,8 +133,8 @@ fn flink_node(world: &World, flink_versions: &[&str], config: Config) -> Proc {
     record.advertise(capabilities);
     record.set_offer(&offer);
     record.set_flink_line(flink_versions.first().copied());
-    world.must(|view| nodes::update(view, &server.me, &record));
-    server
+    world.must(|view| nodes::update(view, &process.me, &record));
+    process
 }
 
 impl Model {

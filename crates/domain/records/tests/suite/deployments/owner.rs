@@ -136,7 +136,7 @@ impl Model {
     fn begin_attempt(&self, Owned { id, epoch, .. }: &Owned) {
         let copy = packages::CopyReport {
             for_job: Some(id.clone()),
-            ..report(&self.program.unit, &self.program.op, &self.node)
+            ..report(&self.program.id, &self.program.op, &self.node)
         };
         self.on_node().must(|view| packages::present(view, &copy, PACKAGE_BYTES));
         let using = packages::BeginUse { epoch: Some(*epoch), ..begin(&self.program, id, &self.node) };

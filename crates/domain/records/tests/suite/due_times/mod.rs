@@ -222,7 +222,7 @@ fn a_schedule_holds_its_package_until_it_is_deleted_even_if_damaged() {
     for is_damaged in [false, true] {
         let mut model = Model::new(Overlap::Skip);
         // The schedule's pin lets its runs start although the package is being removed.
-        model.world.remove_despite_holders(&model.program.unit);
+        model.world.remove_despite_holders(&model.program.id);
         model.run_at_minute(1);
         model.end(JobState::Finished);
         // Invalid JSON makes the schedule's record unreadable.

@@ -43,7 +43,7 @@ impl Model {
 
     pub(crate) fn with_cron(overlap: Overlap, cron: &str) -> Self {
         let world = World { full_checks: FullChecks::EveryNthRevision(8), ..World::default() };
-        let (node, dispatcher) = (world.server("n"), world.dispatcher("d"));
+        let (node, dispatcher) = (world.node("n"), world.dispatcher("d"));
         let (program, mut policy) = (world.package("p:1", &node, "x"), SchedulePolicy::default());
         policy.cron = cron.into();
         policy.overlap = overlap;

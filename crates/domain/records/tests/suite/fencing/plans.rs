@@ -132,7 +132,7 @@ fn only_a_process_on_the_same_work_directory_takes_an_attempt_over() {
     cluster.world.kill(&stranger);
     // A process on the same work directory may take over, but must first record its own use of the package.
     let next = register(&cluster, name, &format!("{name}-next"));
-    assert_eq!(cluster.world.rejection_of(|view| take_over(view, &next)).class, Class::UnitNotReady);
+    assert_eq!(cluster.world.rejection_of(|view| take_over(view, &next)).class, Class::PackageNotReady);
     let program = cluster.world.view().get(&JobKey::new(&job(1))).unwrap().unwrap().spec.program.clone();
     cluster.world.must(|view| packages::begin_use(view, &begin(&program, &job(1), &next)));
     cluster.world.must(|view| take_over(view, &next));

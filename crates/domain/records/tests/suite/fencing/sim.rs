@@ -148,7 +148,7 @@ pub(crate) struct Sim {
 impl Sim {
     pub(crate) fn new(Config { seed, dispatchers, outage_ms, bug }: Config) -> Self {
         let world = World { full_checks: FullChecks::Never, allows_replay: true, ..World::default() };
-        let (owner, admitting) = (world.server("n"), world.dispatcher("admitting"));
+        let (owner, admitting) = (world.node("n"), world.dispatcher("admitting"));
         let program = world.package("p:1", &owner, "x");
         world.admit(&admit_request("t", job(1), &program, &admitting));
         world.must(|view| records::jobs::drive(view, &drive_request(&job(1))));

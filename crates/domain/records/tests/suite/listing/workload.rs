@@ -36,11 +36,11 @@ impl Workload {
     pub(crate) fn with_seed(seed: u64) -> Self {
         // Other tests check the invariants, which would take most of the time here.
         let world = World { allows_replay: true, full_checks: FullChecks::Never, ..World::default() };
-        let nodes = Vec::from(NODES.map(|name| world.server_with_slots(name, 1000)));
+        let nodes = Vec::from(NODES.map(|name| world.node_with_slots(name, 1000)));
         let (dispatcher, program) = (world.dispatcher("d1"), world.package("p:1", &nodes[0], "x"));
         // Give the second node a copy of the package.
         let view = world.view();
-        let copy = |node: &str| CopyKey::new(&program.unit, &node.to_owned());
+        let copy = |node: &str| CopyKey::new(&program.id, &node.to_owned());
         let txn = TxnBuilder::new().put(&copy("n2"), &view.get(&copy("n1")).unwrap().unwrap().value);
         let run_retention = world.kv.grant(RETENTION).id;
         let job_retention = world.kv.grant(RETENTION).id;
@@ -150,7 +150,7 @@ impl Workload {
                 if let Some(Driven::Placed(node)) =
                     self.commit_if_allowed(|view| jobs::drive(view, &drive_request(&id)))
                 {
-                    self.world.launch(&id, self.nodes.iter().find(|server| server.me == node).unwrap());
+                    self.world.launch(&id, self.nodes.iter().find(|process| process.me == node).unwrap());
                 }
             }
         }

@@ -78,7 +78,7 @@ impl Cluster {
     /// Returns a cluster in which no node can run jobs yet.
     pub(crate) fn with_dispatchers(dispatchers: usize) -> Self {
         let world = World { full_checks: FullChecks::EveryNthRevision(16), ..World::default() };
-        let program = world.package("p:1", &world.server_with_slots("holder", 0), "x");
+        let program = world.package("p:1", &world.node_with_slots("holder", 0), "x");
         let dispatchers =
             (0..dispatchers).map(|n| (world.dispatcher(&format!("d{n}")), Scheduler::default()));
         let dispatchers = dispatchers.collect();
@@ -110,8 +110,8 @@ impl Cluster {
             self.world.kill(&old);
         }
         let slots = u32::try_from(capacity.slots).unwrap();
-        let server = self.world.server_with_slots(name, slots);
-        let mut record = node(&[Role::Jobmaster], slots, &format!("{name}-{}", server.lease));
+        let process = self.world.node_with_slots(name, slots);
+        let mut record = node(&[Role::Jobmaster], slots, &format!("{name}-{}", process.lease));
         let offer = Offer {
             memory_bytes: capacity.memory_bytes,
             cpu_millis: capacity.cpu_millis,
@@ -127,8 +127,8 @@ impl Cluster {
             record.advertise(capabilities);
             record.set_flink_line(Some(version));
         }
-        self.world.must(|view| nodes::update(view, &server.me, &record));
-        self.nodes.insert(name.to_owned(), server);
+        self.world.must(|view| nodes::update(view, &process.me, &record));
+        self.nodes.insert(name.to_owned(), process);
     }
 
     pub(crate) fn now(&self) -> Now {
@@ -186,40 +186,39 @@ impl Cluster {
     pub(crate) fn claim_and_start(&self) -> Vec<JobId> {
         let (mut started, view) = (Vec::new(), self.world.view());
         for (id, found) in jobs::ownerless(&view).unwrap() {
-            let Some(server) = self.nodes.values().find(|server| jobs::is_claimable(&found, &server.me))
-            else {
+            let Some(node) = self.nodes.values().find(|node| jobs::is_claimable(&found, &node.me)) else {
                 continue;
             };
             let current = self.world.view();
-            let mut taken = testing::taken(&current, &server.me).unwrap();
+            let mut taken = testing::taken(&current, &node.me).unwrap();
             // A JobManager takes over the process of its standby, so the standby's capacity counts as free for it.
             let standby_node = found.standby_job(&id).and_then(|standby| self.owner(&standby));
-            if standby_node.as_ref() == Some(&server.me.node) {
+            if standby_node.as_ref() == Some(&node.me.node) {
                 taken = taken.minus(found.demand());
             }
-            let Ok(claim) = jobs::claim(&current, &id, &server.me, server.lease, taken) else {
+            let Ok(claim) = jobs::claim(&current, &id, &node.me, node.lease, taken) else {
                 continue;
             };
-            let epoch = self.world.on(server).commit(claim).unwrap();
-            self.launch(&id, server, epoch);
+            let epoch = self.world.on(node).commit(claim).unwrap();
+            self.launch(&id, node, epoch);
             started.push(id);
         }
         started
     }
 
-    fn launch(&self, id: &JobId, server: &Proc, epoch: i64) {
-        let unit = &self.program.unit;
+    fn launch(&self, id: &JobId, node: &Proc, epoch: i64) {
+        let package = &self.program.id;
         let report = records::packages::CopyReport {
             for_job: Some(id.clone()),
-            ..crate::world::report(unit, &self.program.op, server)
+            ..crate::world::report(package, &self.program.op, node)
         };
-        self.world.on(server).must(|view| records::packages::present(view, &report, PACKAGE_BYTES));
+        self.world.on(node).must(|view| records::packages::present(view, &report, PACKAGE_BYTES));
         let begin = records::packages::BeginUse {
             epoch: Some(epoch),
-            ..crate::world::begin(&self.program, id, server)
+            ..crate::world::begin(&self.program, id, node)
         };
-        self.world.on(server).must(|view| records::packages::begin_use(view, &begin));
-        self.world.on(server).must(|view| jobs::start_attempt(view, id, epoch, self.now()));
+        self.world.on(node).must(|view| records::packages::begin_use(view, &begin));
+        self.world.on(node).must(|view| jobs::start_attempt(view, id, epoch, self.now()));
     }
 
     /// Advances the clock by a second, and returns the jobs that start.

@@ -120,13 +120,12 @@ fn the_claim_rejects_a_placement_that_would_overcommit() {
     let [_, second] = [(); 2].map(|()| cluster.submit("u", Slots(1), json!({ "memory": "3GiB" })));
     assert_eq!(cluster.tick().len(), 1);
     // Place the second job on the node by hand, although only 1 GiB is free there.
-    let (key, server) = (JobKey::new(&second), &cluster.nodes["a"]);
+    let (key, node) = (JobKey::new(&second), &cluster.nodes["a"]);
     let stored = cluster.world.view().get(&key).unwrap().unwrap();
-    let placed = Some(Placed { node: "a".into(), incarnation: server.me.incarnation, at_ms: 0 });
+    let placed = Some(Placed { node: "a".into(), incarnation: node.me.incarnation, at_ms: 0 });
     let misplaced = Job { placed, ..stored.value.clone() };
     cluster.world.kv.apply_txn(TxnBuilder::new().put(&key, &misplaced).returning(()).txn()).unwrap();
-    let rejection =
-        cluster.world.rejection_of(|view| testing::claim(view, &second, &server.me, server.lease));
+    let rejection = cluster.world.rejection_of(|view| testing::claim(view, &second, &node.me, node.lease));
     assert!(rejection.class == Class::NotYet && rejection.text.contains("3GiB"), "{rejection}");
 }
 

@@ -13,8 +13,8 @@ use super::cluster::{Capacity, Cluster, Slots};
 
 /// Reports a fault of a node with this text. `None` clears the fault.
 fn set_fault(cluster: &Cluster, node: &str, fault: &Fault, text: Option<&str>) {
-    let server = &cluster.nodes[node];
-    cluster.world.on(server).must(|view| nodes::faults::report(view, &server.me, fault, text));
+    let process = &cluster.nodes[node];
+    cluster.world.on(process).must(|view| nodes::faults::report(view, &process.me, fault, text));
 }
 
 fn set_java(cluster: &Cluster, node: &str, java: Option<&str>) {
@@ -135,8 +135,8 @@ fn a_broken_node_claims_no_job_that_is_placed_on_it() {
         cluster.run_scheduler(dispatcher, &cluster.world.view());
     }
     set_fault(&cluster, "0", &Fault::JAVA, Some("cannot start Java"));
-    let server = &cluster.nodes["0"];
-    let rejection = cluster.world.rejection_of(|view| testing::claim(view, &id, &server.me, server.lease));
+    let node = &cluster.nodes["0"];
+    let rejection = cluster.world.rejection_of(|view| testing::claim(view, &id, &node.me, node.lease));
     assert_eq!(rejection.class, Class::NotYet);
     assert_eq!(&*rejection.text, "node 0 cannot start Java");
 }
@@ -204,8 +204,8 @@ fn a_node_without_a_sandbox_gets_no_job_and_claims_none() {
         cluster.run_scheduler(dispatcher, &cluster.world.view());
     }
     set_fault(&cluster, "0", &Fault::SANDBOX, Some("has no sandbox"));
-    let server = &cluster.nodes["0"];
-    let rejection = cluster.world.rejection_of(|view| testing::claim(view, &id, &server.me, server.lease));
+    let node = &cluster.nodes["0"];
+    let rejection = cluster.world.rejection_of(|view| testing::claim(view, &id, &node.me, node.lease));
     assert_eq!(&*rejection.text, "node 0 has no sandbox");
     assert!((0..5).all(|_| cluster.tick().is_empty()));
     let reason = "no working node can take the job: node 0 has no sandbox";

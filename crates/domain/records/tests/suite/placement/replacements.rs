@@ -101,8 +101,8 @@ fn a_standby_prefers_another_zone_than_that_of_its_job_manager() {
     for node_in_zone_b in 0..8 {
         let mut cluster = with_standby_nodes(8);
         let mut zones = std::collections::BTreeMap::new();
-        let servers = nodes::live_servers(&cluster.world.view()).unwrap();
-        for (number, (id, mut node)) in servers.into_iter().filter(|(_, node)| node.slots > 0).enumerate() {
+        let nodes = nodes::live_nodes(&cluster.world.view()).unwrap();
+        for (number, (id, mut node)) in nodes.into_iter().filter(|(_, node)| node.slots > 0).enumerate() {
             let zone = if number == node_in_zone_b { "b" } else { "a" };
             node.value.set_labels(&[("zone".to_owned(), zone.to_owned())].into());
             cluster.world.must(|view| nodes::update(view, &id, &node));

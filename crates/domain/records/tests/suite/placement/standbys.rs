@@ -149,8 +149,8 @@ impl Scenario {
             Event::Drain(node) => world.must(|view| nodes::drain(view, &name(node), NOW_MS, None)),
             Event::Cordon(node) => world.must(|view| nodes::cordon(view, &name(node), NOW_MS)),
             Event::LoseHost(node) => {
-                if let Some(server) = self.cluster.nodes.remove(&name(node)) {
-                    world.kill(&server);
+                if let Some(process) = self.cluster.nodes.remove(&name(node)) {
+                    world.kill(&process);
                 }
             }
             Event::Repair => {

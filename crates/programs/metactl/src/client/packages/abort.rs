@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use records::{
-    Scope, UnitId,
+    PackageId, Scope,
     keys::{ReqKey, encode_value},
 };
 use reqwest::Method;
@@ -24,23 +24,30 @@ const ROLLBACK_WAIT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Aborts the operation `op`, and returns a sentence about the result.
-pub(crate) async fn abort(client: Client<'_>, dispatchers: &Dispatchers, unit: &UnitId, op: &str) -> String {
-    let path = format!("{}?mode=abort&op={}", path_of(unit), encode_value(op));
+pub(crate) async fn abort(
+    client: Client<'_>,
+    dispatchers: &Dispatchers,
+    package: &PackageId,
+    op: &str,
+) -> String {
+    let path = format!("{}?mode=abort&op={}", path_of(package), encode_value(op));
     match dispatchers.simple(Method::DELETE, &path, client.timeout()).await.map(drop) {
-        Err(failure) if failure.code == CONFLICT => return format!("{unit} had already been created"),
+        Err(failure) if failure.code == CONFLICT => return format!("{package} had already been created"),
         Err(failure) if failure.code != NOT_FOUND => {
-            return format!("failed to roll back {unit}: {failure}; check with metactl icp status {unit}");
+            return format!(
+                "failed to roll back {package}: {failure}; check with metactl icp status {package}"
+            );
         }
         _ => {}
     }
     let until_gone = async {
-        while let Ok(Some(_)) = client.package_record(unit, op).await {
+        while let Ok(Some(_)) = client.package_record(package, op).await {
             sleep(POLL_INTERVAL).await;
         }
     };
     match timeout(ROLLBACK_WAIT, until_gone).await {
-        Ok(()) => format!("{unit} was not created, and its upload was rolled back"),
-        Err(_) => format!("{unit} was not created, and the nodes are still deleting its files"),
+        Ok(()) => format!("{package} was not created, and its upload was rolled back"),
+        Err(_) => format!("{package} was not created, and the nodes are still deleting its files"),
     }
 }
 

@@ -7,7 +7,7 @@ use std::{
 
 use futures_util::{StreamExt as _, stream};
 use records::{
-    UnitId, View,
+    PackageId, View,
     packages::{NodePackage, PackageStatus, packages},
 };
 use reqwest::Method;
@@ -41,10 +41,10 @@ impl Client<'_> {
         self,
         view: &View,
         timeout: Duration,
-    ) -> Result<BTreeMap<UnitId, Copies>, Failure> {
+    ) -> Result<BTreeMap<PackageId, Copies>, Failure> {
         let mut packages = packages(view)?;
         self.check_disks(&mut packages, timeout).await;
-        packages.iter().map(|it| Ok((UnitId::new(&it.name, &it.version)?, count(it)))).collect()
+        packages.iter().map(|it| Ok((PackageId::new(&it.name, &it.version)?, count(it)))).collect()
     }
 
     /// Marks the copies as CORRUPT that are missing or damaged on disk, which the records show only after a delay.

@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use records::{
-    UnitId, View,
-    keys::{NodeKey, UnitKey, encode_value},
+    PackageId, View,
+    keys::{NodeKey, PackageKey, encode_value},
     packages::{PackageStatus, package_status},
-    record::UnitState,
+    record::PackageState,
 };
 use serde::Serialize;
 use tokio::time::Instant;
@@ -32,7 +32,7 @@ const MIN_VERIFIED_BYTES_PER_SECOND: u64 = 16 << 20;
 /// A request to deploy local files as a package.
 pub(crate) struct Deployment {
     /// The package to create.
-    pub unit: UnitId,
+    pub package: PackageId,
     /// The local files and empty directories.
     pub content: Content,
     /// The nodes that must store it: all, majority, or a comma-separated list of names.
@@ -80,16 +80,16 @@ impl Deployment {
         let mut request = Request {
             client,
             dispatchers: client.dispatchers().await?,
-            unit: &self.unit,
+            package: &self.package,
             files: &self.content.files,
-            list: modes::file_list(client, &self.unit, &self.content).await?,
+            list: modes::file_list(client, &self.package, &self.content).await?,
             query,
             id: self.request_id.clone().unwrap_or_else(|| format!("{:032x}", rand::random::<u128>())),
             list_timeout: self.list_timeout() + client.timeout(),
             deadline: Instant::now() + self.timeout,
             progress: match self.is_private {
-                true => Progress::without_events(&self.unit),
-                false => Progress::new(&self.unit),
+                true => Progress::without_events(&self.package),
+                false => Progress::new(&self.package),
             },
         };
         let mut signals = Signals::listen()?;
@@ -105,13 +105,16 @@ impl Deployment {
                 Some(op) => op,
                 None => operation_of(client, &request.id).await?,
             };
-            Some(abort(client, &request.dispatchers, &self.unit, &op).await)
+            Some(abort(client, &request.dispatchers, &self.package, &op).await)
         };
         let result = tokio::select! {
             result = rollback => result,
             _ = signals.next() => None,
         };
-        Err(Failure::new(code, format!("interrupted; {}", result.unwrap_or_else(|| status_hint(&self.unit)))))
+        Err(Failure::new(
+            code,
+            format!("interrupted; {}", result.unwrap_or_else(|| status_hint(&self.package))),
+        ))
     }
 
     /// The nodes verify a package that exists before they respond. A submission does not wait for its whole deadline,
@@ -126,7 +129,7 @@ impl Deployment {
 
     /// Runs the request to its end. Sets `op` as soon as the package is reserved.
     async fn create(&self, request: &mut Request<'_>, op: &mut Option<String>) -> Result<Deployed, Failure> {
-        let (unit, client) = (&self.unit, request.client);
+        let (package, client) = (&self.package, request.client);
         // Under another id, a repeated command would be rejected until the reservation has expired.
         let listed = request.begin().await.map_err(|failure| match &self.request_id {
             Some(id) => failure.repeated_with("--request-id", &key_of(id)),
@@ -137,7 +140,9 @@ impl Deployment {
             Listed::Exists(status) => return Ok(existing(status)),
             Listed::Lost => {
                 let (query, limit) = (request.query_with_timeout(), self.timeout + client.timeout());
-                return restore(&request.dispatchers, unit, request.files, &query, limit).await.map(existing);
+                return restore(&request.dispatchers, package, request.files, &query, limit)
+                    .await
+                    .map(existing);
             }
         };
         let op = &*op.insert(begun.op.clone());
@@ -147,13 +152,13 @@ impl Deployment {
             End::Ready(view) => Ok(Deployed::Complete(Box::new(self.ready(&view, &mut request.progress)?))),
             End::Uploaded => Ok(Deployed::Uploaded { status: "CREATING", op: op.clone() }),
             End::UploadFailed(failure) => {
-                Err(failure.with_note(&abort(client, &request.dispatchers, unit, op).await))
+                Err(failure.with_note(&abort(client, &request.dispatchers, package, op).await))
             }
             End::TimedOut => {
                 let timeout = self.timeout;
                 Err(Failure::unavailable(format!(
-                    "{unit} is not READY after {timeout:?}; {}",
-                    status_hint(unit)
+                    "{package} is not READY after {timeout:?}; {}",
+                    status_hint(package)
                 )))
             }
         }
@@ -161,11 +166,11 @@ impl Deployment {
 
     /// Returns the status of a READY package, and warns about targets that were dropped or are still fetching it.
     fn ready(&self, view: &View, progress: &mut Progress) -> Result<PackageStatus, Failure> {
-        let status = package_status(view, &self.unit)?;
+        let status = package_status(view, &self.package)?;
         progress.nodes(&status);
         progress.end();
         if let Some(found) =
-            view.get(&UnitKey::new(&self.unit))?.filter(|found| found.state == UnitState::Ready)
+            view.get(&PackageKey::new(&self.package))?.filter(|found| found.state == PackageState::Ready)
         {
             progress.coordinator(&found.coordinator.node, found.epoch);
             let holders = status.holders();
@@ -175,7 +180,7 @@ impl Deployment {
                 eprintln!("warning: node {node} {}", if alive { STILL_FETCHING } else { DROPPED });
             }
             if let [only] = holders.as_slice() {
-                eprintln!("warning: only node {only} holds {}: {SINGLE_COPY}", self.unit);
+                eprintln!("warning: only node {only} holds {}: {SINGLE_COPY}", self.package);
             }
         }
         Ok(status)

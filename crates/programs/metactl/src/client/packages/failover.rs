@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use records::{Scope, UnitId, packages::stalled, record::NodeRef};
+use records::{PackageId, Scope, packages::stalled, record::NodeRef};
 use tokio::time::sleep;
 
 use super::polling::load_create;
@@ -16,15 +16,15 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Watches the coordinator of one package.
 pub(crate) struct CoordinatorWatch<'a> {
     client: Client<'a>,
-    unit: &'a UnitId,
+    package: &'a PackageId,
     /// The last loss that ended a request. It does not end the next one, which is the reaction to it.
     reported: Option<NodeRef>,
 }
 
 impl<'a> CoordinatorWatch<'a> {
     /// Creates a watch that has reported no loss.
-    pub(crate) fn new(client: Client<'a>, unit: &'a UnitId) -> Self {
-        Self { client, unit, reported: None }
+    pub(crate) fn new(client: Client<'a>, package: &'a PackageId) -> Self {
+        Self { client, package, reported: None }
     }
 
     /// Runs `request`, or abandons it and returns the coordinator if that node is lost first.
@@ -40,8 +40,8 @@ impl<'a> CoordinatorWatch<'a> {
         let mut before = None;
         loop {
             sleep(POLL_INTERVAL).await;
-            let view = load_create(self.client, self.unit, Scope::default()).await.ok();
-            let found = view.and_then(|view| stalled(&view, self.unit).ok().flatten());
+            let view = load_create(self.client, self.package, Scope::default()).await.ok();
+            let found = view.and_then(|view| stalled(&view, self.package).ok().flatten());
             let lost = found.map(|found| found.value.coordinator);
             match lost {
                 Some(lost) if before.as_ref() == Some(&lost) && before != self.reported => return lost,

@@ -11,7 +11,7 @@ use std::{
 };
 
 use records::{
-    Class, Scope, UnitId,
+    Class, PackageId, Scope,
     packages::{package_status, tree_version},
     record::ManifestFile,
     runs::check_package_count,
@@ -168,12 +168,12 @@ impl RunPackages {
             package_files::check_path(&file.path).map_err(|error| Failure::usage(error.to_string()))?;
         }
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let shared = unit_of(&name, &content, self.owner.team.as_deref())?;
-        let (unit, is_ready) = Box::pin(self.owner.package_for(client, shared)).await?;
-        let package = unit.to_string();
+        let shared = package_of(&name, &content, self.owner.team.as_deref())?;
+        let (package_id, is_ready) = Box::pin(self.owner.package_for(client, shared)).await?;
+        let package = package_id.to_string();
         let bytes: u64 = content.files.iter().map(|file| file.size).sum();
         let deployment = Deployment {
-            unit,
+            package: package_id,
             content,
             // The dispatcher chooses the nodes.
             nodes: "all".to_owned(),
@@ -193,7 +193,7 @@ impl RunPackages {
     /// Returns the parameter `to-upload` of a dry run: the packages that do not exist yet.
     pub(crate) fn to_upload(&self) -> Option<String> {
         self.missing()
-            .map(|file| file.deployment.unit.to_string())
+            .map(|file| file.deployment.package.to_string())
             .reduce(|list, next| format!("{list},{next}"))
     }
 
@@ -203,7 +203,7 @@ impl RunPackages {
             eprintln!(
                 "{} would be deployed as package {}",
                 show::one_line(&path.to_string_lossy()),
-                deployment.unit
+                deployment.package
             );
         }
     }
@@ -230,7 +230,7 @@ impl RunPackages {
             eprintln!(
                 "{} is deployed as package {}, which is removed when no job needs it",
                 show::one_line(&path.to_string_lossy()),
-                deployment.unit
+                deployment.package
             );
         }
         Ok(())
@@ -256,9 +256,10 @@ impl RunPackages {
     }
 
     fn has_lost_a_file(&self, failure: &Failure) -> bool {
-        let is_about_a_package = failure.code == NOT_FOUND || failure.has_code(Class::UnitNotReady.code());
+        let is_about_a_package = failure.code == NOT_FOUND || failure.has_code(Class::PackageNotReady.code());
         let text = failure.to_string();
-        is_about_a_package && self.files.iter().any(|file| text.contains(&file.deployment.unit.to_string()))
+        is_about_a_package
+            && self.files.iter().any(|file| text.contains(&file.deployment.package.to_string()))
     }
 }
 
@@ -274,7 +275,7 @@ async fn deploy_persistently(client: Client<'_>, deployment: &Deployment) -> Res
         } else if failure.is_server_error() && creates < MAX_CREATES {
             creates += 1;
             eprintln!("warning: {cause}; trying again");
-        } else if !is_passing(client, &deployment.unit, &failure).await {
+        } else if !is_passing(client, &deployment.package, &failure).await {
             return Err(failure);
         } else if !has_waited {
             has_waited = true;
@@ -285,13 +286,13 @@ async fn deploy_persistently(client: Client<'_>, deployment: &Deployment) -> Res
 }
 
 /// True if a file can be deployed later: another run is uploading it, or its nodes are deleting it.
-async fn is_passing(client: Client<'_>, unit: &UnitId, failure: &Failure) -> bool {
-    if !failure.has_code(Class::Removing.code()) && !failure.has_code(Class::UnitNotReady.code()) {
+async fn is_passing(client: Client<'_>, package: &PackageId, failure: &Failure) -> bool {
+    if !failure.has_code(Class::Removing.code()) && !failure.has_code(Class::PackageNotReady.code()) {
         return failure.has_code(Class::InProgress.code());
     }
     // A removal that waits for a job may last for months.
     let status =
-        client.load(Scope::version(unit)).await.ok().and_then(|view| package_status(&view, unit).ok());
+        client.load(Scope::version(package)).await.ok().and_then(|view| package_status(&view, package).ok());
     status.is_none_or(|status| {
         matches!(status.status, "REMOVING" | "PURGING") && status.jobs.is_empty() && status.held_by.is_empty()
     })
@@ -323,7 +324,7 @@ async fn read_into(path: &Path, place: &str) -> Result<Content, Failure> {
     Ok(content)
 }
 
-fn unit_of(name: &str, content: &Content, team: Option<&str>) -> Result<UnitId, Failure> {
+fn package_of(name: &str, content: &Content, team: Option<&str>) -> Result<PackageId, Failure> {
     let plain =
         |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c.to_ascii_lowercase() } else { '_' };
     let path = team.map_or_else(|| name.to_owned(), |team| format!("{team}-{name}"));
@@ -336,14 +337,14 @@ fn unit_of(name: &str, content: &Content, team: Option<&str>) -> Result<UnitId, 
     };
     let version = &tree_version(&Vec::from_iter(content.files.iter().map(listed)), &content.directories);
     // The prefix avoids collisions with user-chosen names, and makes reserved names such as `con.jar` valid.
-    Ok(UnitId::new(&format!("cp-{name}"), version)?)
+    Ok(PackageId::new(&format!("cp-{name}"), version)?)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn unit(path: &str, bytes: &str) -> UnitId {
+    fn package_id(path: &str, bytes: &str) -> PackageId {
         let file = ListedFile {
             path: path.to_owned(),
             size: bytes.len() as u64,
@@ -351,7 +352,7 @@ mod tests {
             executable: None,
             at: path.into(),
         };
-        unit_of(path, &Content { files: vec![file], directories: Vec::new() }, None).unwrap()
+        package_of(path, &Content { files: vec![file], directories: Vec::new() }, None).unwrap()
     }
 
     #[test]
@@ -376,19 +377,19 @@ mod tests {
 
     #[test]
     fn name_and_bytes_make_the_package() {
-        let lib = unit("lib-1.0.jar", "one");
+        let lib = package_id("lib-1.0.jar", "one");
         assert_eq!(lib.name, "cp-lib-1.0.jar");
-        assert_eq!(lib, unit("lib-1.0.jar", "one"));
-        assert_ne!(lib.version, unit("lib-1.0.jar", "two").version);
+        assert_eq!(lib, package_id("lib-1.0.jar", "one"));
+        assert_ne!(lib.version, package_id("lib-1.0.jar", "two").version);
         // Another path in the package is another package.
-        assert_ne!(unit("a b.jar", "one"), unit("a_b.jar", "one"));
-        assert_ne!(unit("Lib.jar", "one"), unit("lib.jar", "one"));
+        assert_ne!(package_id("a b.jar", "one"), package_id("a_b.jar", "one"));
+        assert_ne!(package_id("Lib.jar", "one"), package_id("lib.jar", "one"));
     }
 
     #[test]
     fn every_file_name_makes_a_package_name() {
         for path in ["con.jar", "-x.jar", "../a.jar", "ü.jar", &"x".repeat(255), "a:b"] {
-            assert!(unit(path, "one").name.starts_with("cp-"), "{path}");
+            assert!(package_id(path, "one").name.starts_with("cp-"), "{path}");
         }
     }
 }

@@ -22,7 +22,7 @@ mod walk;
 use std::time::Duration;
 
 use records::{
-    UnitId,
+    PackageId,
     keys::{encode_segment, encode_value},
 };
 use reqwest::{Method, StatusCode};
@@ -48,36 +48,47 @@ const RESPONSE_GRACE: Duration = Duration::from_secs(10);
 
 impl Client<'_> {
     /// Starts the removal of a package. Returns `None` if the removal has ended before the request was repeated.
-    pub(crate) async fn remove_package(self, unit: &UnitId, force: bool) -> Result<Option<Removal>, Failure> {
+    pub(crate) async fn remove_package(
+        self,
+        package: &PackageId,
+        force: bool,
+    ) -> Result<Option<Removal>, Failure> {
         let mode = if force { "force" } else { "safe" };
-        let response = self.call(Method::DELETE, &format!("{}?mode={mode}", path_of(unit))).await?;
+        let response = self.call(Method::DELETE, &format!("{}?mode={mode}", path_of(package))).await?;
         if response.status().is_success() { parse(response).await.map(Some) } else { Ok(None) }
     }
 
     /// Verifies every copy of a package. With `repair`, the nodes start to replace the damaged ones.
     pub(crate) async fn check_package(
         self,
-        unit: &UnitId,
+        package: &PackageId,
         repair: bool,
         timeout: Duration,
     ) -> Result<Checked, Failure> {
-        parse(success(self.post(format!("{}/check?repair={repair}", path_of(unit)), timeout).await?).await?)
-            .await
+        parse(
+            success(self.post(format!("{}/check?repair={repair}", path_of(package)), timeout).await?).await?,
+        )
+        .await
     }
 
     /// Makes a node fetch a package, and returns when its copy is intact.
-    pub(crate) async fn pull(self, unit: &UnitId, node: &str, timeout: Duration) -> Result<Pulled, Failure> {
-        parse(success(self.post(pull_path(unit, node), timeout).await?).await?).await
+    pub(crate) async fn pull(
+        self,
+        package: &PackageId,
+        node: &str,
+        timeout: Duration,
+    ) -> Result<Pulled, Failure> {
+        parse(success(self.post(pull_path(package, node), timeout).await?).await?).await
     }
 
     /// Like [`Self::pull`], but returns false if a job that has just ended still holds the damaged copy.
     pub(crate) async fn try_repair(
         self,
-        unit: &UnitId,
+        package: &PackageId,
         node: &str,
         timeout: Duration,
     ) -> Result<bool, Failure> {
-        let response = self.post(pull_path(unit, node), timeout).await?;
+        let response = self.post(pull_path(package, node), timeout).await?;
         Ok(response.status() != StatusCode::SERVICE_UNAVAILABLE && success(response).await.map(|_| true)?)
     }
 
@@ -94,12 +105,12 @@ impl Client<'_> {
     }
 }
 
-pub(super) fn path_of(unit: &UnitId) -> String {
-    format!("/icp/{}/{}", encode_segment(&unit.name), encode_segment(&unit.version))
+pub(super) fn path_of(package: &PackageId) -> String {
+    format!("/icp/{}/{}", encode_segment(&package.name), encode_segment(&package.version))
 }
 
-fn pull_path(unit: &UnitId, node: &str) -> String {
-    format!("{}/pull?node={}", path_of(unit), encode_value(node))
+fn pull_path(package: &PackageId, node: &str) -> String {
+    format!("{}/pull?node={}", path_of(package), encode_value(node))
 }
 
 fn node_path(node: &str) -> String {

@@ -1,25 +1,25 @@
 //! Decides whether a create sends executable bits and empty directories, given the stored package.
 
-use records::{Scope, UnitId, keys::UnitKey, record::UnitState};
+use records::{PackageId, Scope, keys::PackageKey, record::PackageState};
 use rest_types::{FileList, ListedFile};
 
 use super::files::Content;
 use crate::{client::Client, exit::Failure};
 
-/// Returns the file list that creates `unit`.
+/// Returns the file list that creates `package`.
 pub(crate) async fn file_list(
     client: Client<'_>,
-    unit: &UnitId,
+    package: &PackageId,
     content: &Content,
 ) -> Result<FileList, Failure> {
     if !content.has_modes() {
         return list_of(content, false);
     }
-    let view = client.load(Scope::default().and_key(&UnitKey::new(unit))).await?;
-    let stored = view.get(&UnitKey::new(unit))?;
-    if stored.is_some_and(|stored| stored.state == UnitState::Ready && !stored.records_modes()) {
+    let view = client.load(Scope::default().and_key(&PackageKey::new(package))).await?;
+    let stored = view.get(&PackageKey::new(package))?;
+    if stored.is_some_and(|stored| stored.state == PackageState::Ready && !stored.records_modes()) {
         eprintln!(
-            "warning: {unit} was stored without executable bits and empty directories; to keep them, remove it first \
+            "warning: {package} was stored without executable bits and empty directories; to keep them, remove it first \
              or use another version"
         );
         return list_of(&content.clone().without_modes(), false);

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use records::keys::UnitKey;
+use records::keys::PackageKey;
 use records::ownership::{Owned as _, team_owner};
 use records::packages::{is_content_named, owned_names, ready_package};
-use records::{Scope, UnitId};
+use records::{PackageId, Scope};
 use reqwest::{Method, StatusCode};
 
 use super::path_of;
@@ -18,7 +18,7 @@ pub(crate) struct FileOwner {
     pub(super) team: Option<String>,
     user: Option<String>,
     /// The packages of the local files that the job has now.
-    current: Vec<UnitId>,
+    current: Vec<PackageId>,
 }
 
 impl FileOwner {
@@ -51,26 +51,26 @@ impl FileOwner {
     pub(super) async fn package_for(
         &self,
         client: Client<'_>,
-        shared: UnitId,
-    ) -> Result<(UnitId, bool), Failure> {
+        shared: PackageId,
+    ) -> Result<(PackageId, bool), Failure> {
         // Another name would upgrade the job, although its file has not changed.
-        if let Some(unit) = self.current.iter().find(|unit| unit.version == shared.version)
-            && is_ready(client, unit).await?
+        if let Some(package_id) = self.current.iter().find(|package_id| package_id.version == shared.version)
+            && is_ready(client, package_id).await?
         {
-            return Ok((unit.clone(), true));
+            return Ok((package_id.clone(), true));
         }
         let Some(owner) = self.team.as_deref().map(team_owner).or_else(|| self.user.clone()) else {
             return Ok((shared.clone(), is_ready(client, &shared).await?));
         };
         for name in owned_names(&shared.name, &owner) {
-            let unit = UnitId::new(&name, &shared.version)?;
-            let view = client.load(Scope::default().and_key(&UnitKey::new(&unit))).await?;
-            let has_moved = match view.readable(&UnitKey::new(&unit))? {
+            let package_id = PackageId::new(&name, &shared.version)?;
+            let view = client.load(Scope::default().and_key(&PackageKey::new(&package_id))).await?;
+            let has_moved = match view.readable(&PackageKey::new(&package_id))? {
                 Some(package) => package.team() != self.team.as_deref(),
-                None => is_hidden(client, &unit).await?,
+                None => is_hidden(client, &package_id).await?,
             };
             if !has_moved {
-                return Ok((unit.clone(), ready_package(&view, &unit).is_ok()));
+                return Ok((package_id.clone(), ready_package(&view, &package_id).is_ok()));
             }
         }
         Err(Failure::failed(format!(
@@ -79,13 +79,14 @@ impl FileOwner {
     }
 }
 
-async fn is_ready(client: Client<'_>, unit: &UnitId) -> Result<bool, Failure> {
-    Ok(ready_package(&client.load(Scope::default().and_key(&UnitKey::new(unit))).await?, unit).is_ok())
+async fn is_ready(client: Client<'_>, package: &PackageId) -> Result<bool, Failure> {
+    Ok(ready_package(&client.load(Scope::default().and_key(&PackageKey::new(package))).await?, package)
+        .is_ok())
 }
 
 /// The records that a user reads lack a private team's package.
-async fn is_hidden(client: Client<'_>, unit: &UnitId) -> Result<bool, Failure> {
-    let (dispatchers, path) = (client.dispatchers().await?, path_of(unit));
+async fn is_hidden(client: Client<'_>, package: &PackageId) -> Result<bool, Failure> {
+    let (dispatchers, path) = (client.dispatchers().await?, path_of(package));
     let response = dispatchers
         .send(Method::GET, &path, true, async |request| Ok(request.timeout(client.timeout())))
         .await?;

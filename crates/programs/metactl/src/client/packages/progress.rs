@@ -3,14 +3,14 @@
 
 use std::collections::{HashMap, HashSet};
 
-use records::{UnitId, packages::PackageStatus};
+use records::{PackageId, packages::PackageStatus};
 use serde_json::json;
 
 use crate::{exit::Failure, show};
 
 /// The progress reporter of one deployment. It remembers each node's last reported status.
 pub(crate) struct Progress {
-    unit: String,
+    package: String,
     line: show::Progress,
     reported: HashMap<String, &'static str>,
     /// The notes that were printed. A wait repeats the same ones.
@@ -20,9 +20,9 @@ pub(crate) struct Progress {
 
 impl Progress {
     /// Creates a reporter that has printed nothing yet.
-    pub(crate) fn new(unit: &UnitId) -> Self {
+    pub(crate) fn new(package: &PackageId) -> Self {
         Self {
-            unit: unit.to_string(),
+            package: package.to_string(),
             line: show::Progress::new(),
             reported: HashMap::new(),
             notes: HashSet::new(),
@@ -31,18 +31,18 @@ impl Progress {
     }
 
     /// Creates a reporter without JSON events, for a deployment that is only a step of another command.
-    pub(crate) fn without_events(unit: &UnitId) -> Self {
-        Self { prints_events: false, ..Self::new(unit) }
+    pub(crate) fn without_events(package: &PackageId) -> Self {
+        Self { prints_events: false, ..Self::new(package) }
     }
 
     /// Reports that `sent` of `total` bytes are uploaded.
     pub(crate) fn upload(&mut self, sent: u64, total: u64) {
-        self.line.bytes(format!("{}: uploading", self.unit), sent, total);
+        self.line.bytes(format!("{}: uploading", self.package), sent, total);
     }
 
     /// Prints a line about the deployment, unless it was printed before.
     pub(crate) fn note(&mut self, text: String) {
-        let line = format!("{}: {text}", self.unit);
+        let line = format!("{}: {text}", self.package);
         if self.notes.insert(text) {
             self.line.line(line);
         }
@@ -65,7 +65,7 @@ impl Progress {
         if self.line.is_live() {
             let nodes: Vec<_> =
                 status.nodes.iter().map(|row| format!("{} {}", row.node, row.status)).collect();
-            return self.line.status(format!("{}: {}", self.unit, nodes.join(", ")));
+            return self.line.status(format!("{}: {}", self.package, nodes.join(", ")));
         }
         for row in &status.nodes {
             if self.prints_events && self.reported.insert(row.node.clone(), row.status) != Some(row.status) {
@@ -74,7 +74,7 @@ impl Progress {
                     _ => "UploadNewICP",
                 };
                 let line = json!({
-                    "event": event, "package": self.unit, "node": row.node, "status": row.status,
+                    "event": event, "package": self.package, "node": row.node, "status": row.status,
                     "error": row.error,
                 });
                 eprintln!("{line}");

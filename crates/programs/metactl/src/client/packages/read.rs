@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use kv_client::TypedKey as _;
 use records::{
-    Class, Scope, UnitId,
-    keys::{ManifestKey, NameKey, UnitKey, UseKey, below, uses_on},
-    nodes::live_servers,
+    Class, PackageId, Scope,
+    keys::{ManifestKey, NameKey, PackageKey, UseKey, below, uses_on},
+    nodes::live_nodes,
     ownership::Owned as _,
     packages::{
         PackageHolder, PackageStatus, Preview, Refs, Remove, held_by, package_status, preview, ready_package,
         refs, versions_status,
     },
-    record::{Manifest, Unit, UnitOrigin},
+    record::{Manifest, Package, PackageOrigin},
 };
-use rest_types::Package;
+use rest_types::PackageDetails;
 use serde::Serialize;
 
 use crate::{client::Client, exit::Failure};
@@ -34,7 +34,7 @@ pub(crate) struct PackageSummary {
     pub held_by: Vec<PackageHolder>,
     pub files: u64,
     pub bytes: u64,
-    pub origin: UnitOrigin,
+    pub origin: PackageOrigin,
     created_by: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     team: Option<String>,
@@ -46,13 +46,13 @@ impl Client<'_> {
     /// Returns every readable package.
     pub(crate) async fn packages(self) -> Result<Vec<PackageSummary>, Failure> {
         let view = self.load_to_list(Scope::packages()).await?;
-        if live_servers(&view)?.is_empty()
+        if live_nodes(&view)?.is_empty()
             && let Some(advice) = self.freeze_advice().await
         {
             eprintln!("note: packages show as LOST until a node registers; {advice}");
         }
         let (found, mut rows) = (self.copies(&view, DISK_TIMEOUT).await?, Vec::new());
-        for (UnitKey { unit: id }, unit) in view.all::<UnitKey>()? {
+        for (PackageKey { package: id }, package) in view.all::<PackageKey>()? {
             let Some(copies) = found.get(&id) else { continue };
             rows.push(PackageSummary {
                 usage_count: view.count(&below(UseKey::PREFIX, &id))?,
@@ -61,12 +61,12 @@ impl Client<'_> {
                 version: id.version,
                 status: copies.status,
                 copies: copies.intact,
-                files: unit.files,
-                bytes: unit.bytes,
-                origin: unit.origin,
-                created_by: unit.created_by().map(str::to_owned),
-                team: unit.team().map(str::to_owned),
-                created_at_ms: unit.created_at_ms,
+                files: package.files,
+                bytes: package.bytes,
+                origin: package.origin,
+                created_by: package.created_by().map(str::to_owned),
+                team: package.team().map(str::to_owned),
+                created_at_ms: package.created_at_ms,
             });
         }
         Ok(rows)
@@ -81,54 +81,58 @@ impl Client<'_> {
     }
 
     /// Returns the status of a package, according to the records and the nodes' disks.
-    pub(crate) async fn package(self, unit: &UnitId) -> Result<Package, Failure> {
-        let view = self.load(Scope::version(unit)).await?;
-        let mut status = package_status(&view, unit)?;
+    pub(crate) async fn package(self, package: &PackageId) -> Result<PackageDetails, Failure> {
+        let view = self.load(Scope::version(package)).await?;
+        let mut status = package_status(&view, package)?;
         self.check_disks(std::slice::from_mut(&mut status), DISK_TIMEOUT).await;
-        Ok(Package::of(status, view.get(&UnitKey::new(unit))?.as_deref()))
+        Ok(PackageDetails::of(status, view.get(&PackageKey::new(package))?.as_deref()))
     }
 
     /// Returns the record of the package that the operation `op` created, or `None` once that is gone.
-    pub(crate) async fn package_record(self, unit: &UnitId, op: &str) -> Result<Option<Unit>, Failure> {
-        let key = UnitKey::new(unit);
+    pub(crate) async fn package_record(
+        self,
+        package: &PackageId,
+        op: &str,
+    ) -> Result<Option<Package>, Failure> {
+        let key = PackageKey::new(package);
         let found = self.load(Scope::default().and_key(&key)).await?.get(&key)?;
         Ok(found.map(|found| found.value).filter(|found| found.op == op))
     }
 
     /// Returns the references to a package, or `None` if it does not exist.
-    pub(crate) async fn refs(self, unit: &UnitId) -> Result<Option<Refs>, Failure> {
-        match refs(&self.load(Scope::version(unit)).await?, unit) {
+    pub(crate) async fn refs(self, package: &PackageId) -> Result<Option<Refs>, Failure> {
+        match refs(&self.load(Scope::version(package)).await?, package) {
             Err(rejection) if rejection.class == Class::NotFound => Ok(None),
             found => Ok(Some(found?)),
         }
     }
 
     /// True if the package does not exist, and its name is not a misspelling of one that differs in letter case.
-    pub(crate) async fn is_absent(self, unit: &UnitId) -> Result<bool, Failure> {
-        let (key, name) = (UnitKey::new(unit), NameKey::of(&unit.name));
+    pub(crate) async fn is_absent(self, package: &PackageId) -> Result<bool, Failure> {
+        let (key, name) = (PackageKey::new(package), NameKey::of(&package.name));
         let view = self.load(Scope::default().and_key(&key).and_key(&name)).await?;
         Ok(view.created_at(&key)?.is_none()
-            && view.readable(&name)?.is_none_or(|held| held.name == unit.name))
+            && view.readable(&name)?.is_none_or(|held| held.name == package.name))
     }
 
     /// Returns the number of jobs that use a node's copy.
-    pub(crate) async fn uses(self, unit: &UnitId, node: &str) -> Result<usize, Failure> {
-        Ok(self.load(Scope::version(unit)).await?.count(&uses_on(unit, node))?)
+    pub(crate) async fn uses(self, package: &PackageId, node: &str) -> Result<usize, Failure> {
+        Ok(self.load(Scope::version(package)).await?.count(&uses_on(package, node))?)
     }
 
     /// Returns what a removal would do, or why it would be rejected.
-    pub(crate) async fn preview_removal(self, unit: &UnitId, force: bool) -> Result<Preview, Failure> {
-        let request = Remove { unit: unit.clone(), op: None, reason: String::new() };
-        Ok(preview(&self.load(Scope::version(unit)).await?, &request, force)?)
+    pub(crate) async fn preview_removal(self, package: &PackageId, force: bool) -> Result<Preview, Failure> {
+        let request = Remove { package: package.clone(), op: None, reason: String::new() };
+        Ok(preview(&self.load(Scope::version(package)).await?, &request, force)?)
     }
 
     /// Returns the manifest of a READY package, with its digest.
-    pub(crate) async fn manifest(self, unit: &UnitId) -> Result<(String, Manifest), Failure> {
-        let view = self.load(Scope::version(unit)).await?;
-        ready_package(&view, unit)?;
-        let gone = || Failure::not_found(format!("the manifest of {unit} no longer exists"));
+    pub(crate) async fn manifest(self, package: &PackageId) -> Result<(String, Manifest), Failure> {
+        let view = self.load(Scope::version(package)).await?;
+        ready_package(&view, package)?;
+        let gone = || Failure::not_found(format!("the manifest of {package} no longer exists"));
         let digest =
-            view.get(&UnitKey::new(unit))?.and_then(|found| found.value.manifest).ok_or_else(gone)?;
+            view.get(&PackageKey::new(package))?.and_then(|found| found.value.manifest).ok_or_else(gone)?;
         let key = ManifestKey { digest };
         let manifest = self.load(Scope::default().and_key(&key)).await?.get(&key)?.ok_or_else(gone)?.value;
         Ok((key.digest, manifest))

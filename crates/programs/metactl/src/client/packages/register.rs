@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use records::{Class, Scope, UnitId, keys::encode_value, packages::is_coordinated};
+use records::{Class, PackageId, Scope, keys::encode_value, packages::is_coordinated};
 use reqwest::Method;
 use rest_types::{ErrorResponse, Registered};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -25,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A request to register a package.
 pub(crate) struct Registration {
-    pub unit: UnitId,
+    pub package: PackageId,
     /// The directory on each node to copy the files from.
     pub from: Option<String>,
     /// The nodes that must have the files: all, or a comma-separated list of names.
@@ -42,12 +42,12 @@ impl Registration {
     /// Sends the request, and repeats it if the dispatcher or the coordinator is lost. The next coordinator then resumes
     /// the registration.
     pub(crate) async fn send(&self, client: Client<'_>) -> Result<Outcome, Failure> {
-        let (unit, deadline) = (&self.unit, Instant::now() + self.timeout);
-        let (mut watch, mut progress) = (CoordinatorWatch::new(client, unit), Progress::new(unit));
+        let (package, deadline) = (&self.package, Instant::now() + self.timeout);
+        let (mut watch, mut progress) = (CoordinatorWatch::new(client, package), Progress::new(package));
         // An earlier request may have been applied, whatever has become of the last one.
         let unknown = |failure: Failure| {
             let failure = if failure.is_unknown() { failure } else { failure.with_unknown_outcome() };
-            failure.with_check_command(&format!("icp status {unit}")).safe_to_repeat()
+            failure.with_check_command(&format!("icp status {package}")).safe_to_repeat()
         };
         let (mut left, mut repeats) = (self.timeout, 0);
         loop {
@@ -92,7 +92,7 @@ impl Registration {
 
     /// Waits until the registration has ended, or its coordinator's lease has.
     async fn until_uncoordinated(&self, client: Client<'_>) -> Result<(), Failure> {
-        while is_coordinated(&client.load(Scope::version(&self.unit)).await?, &self.unit)? {
+        while is_coordinated(&client.load(Scope::version(&self.package)).await?, &self.package)? {
             sleep(POLL_INTERVAL).await;
         }
         Ok(())
@@ -101,7 +101,7 @@ impl Registration {
     fn path(&self, within: Duration) -> String {
         let nodes = encode_value(&self.nodes).replace("%2C", ",");
         let mut path =
-            format!("{}/register?nodes={nodes}&timeout_ms={}", path_of(&self.unit), within.as_millis());
+            format!("{}/register?nodes={nodes}&timeout_ms={}", path_of(&self.package), within.as_millis());
         for (name, value) in [("from", &self.from), ("expect", &self.expect)] {
             if let Some(value) = value {
                 path.push_str(&format!("&{name}={}", encode_value(value)));
@@ -118,7 +118,7 @@ mod tests {
     #[test]
     fn the_request_names_all_that_was_asked() {
         let register = Registration {
-            unit: "lib:1.0".parse().unwrap(),
+            package: "lib:1.0".parse().unwrap(),
             from: Some("/opt/my libs".into()),
             nodes: "a,b".into(),
             expect: Some("abc".into()),

@@ -9,8 +9,8 @@
 use std::time::Duration;
 
 use records::{
-    Class, Scope, UnitId, View,
-    keys::{ReqKey, UnitKey},
+    Class, PackageId, Scope, View,
+    keys::{PackageKey, ReqKey},
     packages::{PackageStatus, package_status, stalled},
     record::ReqOutcome,
 };
@@ -36,7 +36,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) struct Request<'a> {
     pub client: Client<'a>,
     pub dispatchers: Dispatchers,
-    pub unit: &'a UnitId,
+    pub package: &'a PackageId,
     pub files: &'a [ListedFile],
     /// The body of the request.
     pub list: FileList,
@@ -74,7 +74,7 @@ pub(crate) enum End {
 impl Request<'_> {
     /// Sends the file list, again if the coordinator is lost before it responds.
     pub(crate) async fn begin(&mut self) -> Result<Listed, Failure> {
-        let mut watch = CoordinatorWatch::new(self.client, self.unit);
+        let mut watch = CoordinatorWatch::new(self.client, self.package);
         loop {
             match watch.unless_lost(self.send_list()).await {
                 Ok(Err(failure)) if failure.is_node_lost() && Instant::now() < self.deadline => {
@@ -90,8 +90,8 @@ impl Request<'_> {
     /// Uploads the files that `begun` lists and any that are needed later, until the create ends. Without `waits`, it
     /// ends with the upload.
     pub(crate) async fn finish(&mut self, begun: Missing, waits: bool) -> Result<End, Failure> {
-        let mut watch = CoordinatorWatch::new(self.client, self.unit);
-        let upload = Upload::new(self.unit, &begun.op, self.files);
+        let mut watch = CoordinatorWatch::new(self.client, self.package);
+        let upload = Upload::new(self.package, &begun.op, self.files);
         let (mut missing, mut last_failure) = (begun.missing, None);
         loop {
             let sending = upload.send_all(&self.dispatchers, &missing, &mut self.progress);
@@ -113,7 +113,8 @@ impl Request<'_> {
                     return Ok(if waits { End::Ready(view) } else { End::Uploaded });
                 }
                 Some(view) => {
-                    is_uploading = view.get(&UnitKey::new(self.unit))?.is_some_and(|found| found.uploading);
+                    is_uploading =
+                        view.get(&PackageKey::new(self.package))?.is_some_and(|found| found.uploading);
                     // Only the records tell a complete upload from one that was rolled back or needs more files.
                     if !waits && !is_uploading {
                         return Ok(End::Uploaded);
@@ -147,14 +148,14 @@ impl Request<'_> {
         upload: &Upload<'_>,
         watch: &mut CoordinatorWatch<'_>,
     ) -> Result<Vec<MissingFile>, Failure> {
-        if let Some(found) = stalled(view, self.unit)? {
+        if let Some(found) = stalled(view, self.package)? {
             self.coordinator_lost(&found.coordinator.node).await;
             return match timeout_at(self.deadline, watch.unless_lost(self.send_list())).await {
                 Ok(Ok(response)) => Ok(self.resumed(response?)),
                 Ok(Err(_)) | Err(_) => Ok(Vec::new()),
             };
         }
-        let Some(found) = view.get(&UnitKey::new(self.unit))? else { return Ok(Vec::new()) };
+        let Some(found) = view.get(&PackageKey::new(self.package))? else { return Ok(Vec::new()) };
         self.progress.coordinator(&found.coordinator.node, found.epoch);
         let mut missing = Vec::new();
         if found.uploading {
@@ -162,7 +163,7 @@ impl Request<'_> {
             missing = watch.unless_lost(upload.missing(&self.dispatchers)).await.unwrap_or(Ok(missing))?;
         }
         if missing.is_empty() {
-            self.progress.nodes(&package_status(view, self.unit)?);
+            self.progress.nodes(&package_status(view, self.package)?);
         }
         Ok(missing)
     }
@@ -193,13 +194,13 @@ impl Request<'_> {
     }
 
     async fn send_list(&self) -> Result<Listed, Failure> {
-        let path = format!("{}?{}&request={}", path_of(self.unit), self.query_with_timeout(), self.id);
+        let path = format!("{}?{}&request={}", path_of(self.package), self.query_with_timeout(), self.id);
         let sent = self
             .dispatchers
             .send(Method::PUT, &path, true, async |it| Ok(it.timeout(self.list_timeout).json(&self.list)));
         let reply = Reply::read(sent.await?).await;
         if let Some(error) = &reply.broken {
-            return Err(Failure::unavailable(format!("{error}; {}", status_hint(self.unit))));
+            return Err(Failure::unavailable(format!("{error}; {}", status_hint(self.package))));
         }
         if reply.status == StatusCode::ACCEPTED {
             return reply.parse().map(Listed::Begun);
@@ -208,7 +209,7 @@ impl Request<'_> {
             return reply.parse().map(Listed::Exists);
         }
         match reply.failure() {
-            failure if failure.has_code(Class::UnitNotReady.code()) => Ok(Listed::Lost),
+            failure if failure.has_code(Class::PackageNotReady.code()) => Ok(Listed::Lost),
             failure => Err(failure),
         }
     }
@@ -221,7 +222,7 @@ impl Request<'_> {
 
     /// Reads the records of the package and the request. Returns `None` while the store is unavailable.
     async fn load(&self) -> Result<Option<View>, Failure> {
-        match load_create(self.client, self.unit, Scope::default().and_request(&self.id)).await {
+        match load_create(self.client, self.package, Scope::default().and_request(&self.id)).await {
             Err(failure) if failure.code == UNAVAILABLE => Ok(None),
             loaded => loaded.map(Some),
         }
@@ -229,17 +230,17 @@ impl Request<'_> {
 
     /// Returns whether the request has succeeded, or its failure.
     fn is_ready(&self, view: &View) -> Result<bool, Failure> {
-        let unit = self.unit;
+        let package = self.package;
         match view.get(&ReqKey { request: self.id.clone() })?.map(|found| found.value.outcome) {
             Some(ReqOutcome::Ok) => Ok(true),
-            Some(ReqOutcome::Running) if view.get(&UnitKey::new(unit))?.is_none() => {
-                Err(Failure::not_found(format!("there is no package {unit}")))
+            Some(ReqOutcome::Running) if view.get(&PackageKey::new(package))?.is_none() => {
+                Err(Failure::not_found(format!("there is no package {package}")))
             }
             Some(ReqOutcome::Running) => Ok(false),
             Some(ReqOutcome::Failed(reason)) => {
-                Err(Failure::failed(format!("{unit} was not created: {reason}")))
+                Err(Failure::failed(format!("{package} was not created: {reason}")))
             }
-            None => Err(Failure::unavailable(format!("{unit}: {}", status_hint(unit)))),
+            None => Err(Failure::unavailable(format!("{package}: {}", status_hint(package)))),
         }
     }
 }
@@ -257,6 +258,6 @@ fn upload_timed_out(last_failure: Option<Failure>) -> End {
 }
 
 /// Tells the user how to find out what became of a deployment.
-pub(crate) fn status_hint(unit: &UnitId) -> String {
-    format!("the deployment may still be in progress: check with metactl icp status {unit}")
+pub(crate) fn status_hint(package: &PackageId) -> String {
+    format!("the deployment may still be in progress: check with metactl icp status {package}")
 }

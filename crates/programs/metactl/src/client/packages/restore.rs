@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::{TryStreamExt as _, stream};
-use records::{UnitId, packages::PackageStatus};
+use records::{PackageId, packages::PackageStatus};
 use reqwest::{
     Body, Method,
     multipart::{Form, Part},
@@ -19,13 +19,13 @@ use crate::{
 /// Restores the package from `files` and returns its status.
 pub(crate) async fn restore(
     dispatchers: &Dispatchers,
-    unit: &UnitId,
+    package: &PackageId,
     files: &[ListedFile],
     query: &str,
     timeout: Duration,
 ) -> Result<PackageStatus, Failure> {
-    eprintln!("no node has an intact copy of {unit}; restoring it from the local files");
-    let path = format!("{}?{query}", path_of(unit));
+    eprintln!("no node has an intact copy of {package}; restoring it from the local files");
+    let path = format!("{}?{query}", path_of(package));
     let response = dispatchers
         .call(Method::PUT, &path, true, async |request| Ok(request.multipart(form(files)).timeout(timeout)));
     parse(response.await?).await

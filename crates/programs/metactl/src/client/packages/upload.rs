@@ -4,7 +4,7 @@ use std::{collections::HashMap, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use records::{UnitId, keys::encode_value};
+use records::{PackageId, keys::encode_value};
 use reqwest::Method;
 use rest_types::{Missing, MissingFile};
 use tokio::io::AsyncSeekExt as _;
@@ -33,9 +33,9 @@ pub(crate) struct Upload<'a> {
 
 impl<'a> Upload<'a> {
     /// Prepares to upload any of `files` for the operation `op`.
-    pub(crate) fn new(unit: &UnitId, op: &str, files: &'a [ListedFile]) -> Self {
+    pub(crate) fn new(package: &PackageId, op: &str, files: &'a [ListedFile]) -> Self {
         let files = files.iter().map(|file| (file.blake3.as_str(), file)).collect();
-        Self { path: path_of(unit), op: op.to_owned(), files }
+        Self { path: path_of(package), op: op.to_owned(), files }
     }
 
     /// Asks the coordinator which files it still needs.

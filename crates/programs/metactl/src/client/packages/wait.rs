@@ -6,9 +6,9 @@ use std::{
 };
 
 use records::{
-    Scope, UnitId, View,
-    keys::UnitKey,
-    nodes::servers_line,
+    PackageId, Scope, View,
+    keys::PackageKey,
+    nodes::nodes_line,
     packages::{Availability, NodeSelector, standing, unknown_nodes},
 };
 
@@ -25,23 +25,23 @@ impl Client<'_> {
     /// Returns the nodes that have a copy, once the package is READY and present on `nodes`.
     pub(crate) async fn await_package(
         self,
-        unit: &UnitId,
+        package: &PackageId,
         nodes: &NodeSelector,
         timeout: Duration,
     ) -> Result<Vec<String>, Failure> {
         let start = Instant::now();
-        let first = self.load(Scope::version(unit)).await?;
-        let Some(op) = first.get(&UnitKey::new(unit))?.map(|found| found.value.op) else {
-            return Err(Failure::not_found(format!("there is no package {unit}")));
+        let first = self.load(Scope::version(package)).await?;
+        let Some(op) = first.get(&PackageKey::new(package))?.map(|found| found.value.op) else {
+            return Err(Failure::not_found(format!("there is no package {package}")));
         };
-        let unknown = unknown_nodes(&first, unit, nodes)?.join(", ");
+        let unknown = unknown_nodes(&first, package, nodes)?.join(", ");
         if !unknown.is_empty() {
-            return Err(Failure::not_found(format!("there is no node {unknown}; {}", servers_line(&first)?)));
+            return Err(Failure::not_found(format!("there is no node {unknown}; {}", nodes_line(&first)?)));
         }
         let mut read = Ok(first);
         loop {
             let timed_out = match read {
-                Ok(view) => match evaluate(&view, unit, nodes, &op)? {
+                Ok(view) => match evaluate(&view, package, nodes, &op)? {
                     ControlFlow::Break(on) => return Ok(on),
                     ControlFlow::Continue(missing) => format!("timed out: {missing}"),
                 },
@@ -56,7 +56,7 @@ impl Client<'_> {
                 return Err(Failure::unavailable(timed_out));
             }
             tokio::time::sleep(POLL_INTERVAL.min(left)).await;
-            read = self.load(Scope::version(unit)).await;
+            read = self.load(Scope::version(package)).await;
         }
     }
 }
@@ -65,24 +65,24 @@ impl Client<'_> {
 /// can never become usable.
 fn evaluate(
     view: &View,
-    unit: &UnitId,
+    package: &PackageId,
     nodes: &NodeSelector,
     op: &str,
 ) -> Result<ControlFlow<Vec<String>, String>, Failure> {
-    match standing(view, unit, nodes)? {
+    match standing(view, package, nodes)? {
         Availability::Over { why } => Err(Failure::failed(why)),
-        Availability::Absent => {
-            Err(Failure::failed(format!("{unit} no longer exists: it was removed, or its creation failed")))
-        }
-        _ if view.get(&UnitKey::new(unit))?.is_none_or(|found| found.op != op) => {
-            Err(Failure::failed(format!("{unit} was removed and created again during the wait")))
+        Availability::Absent => Err(Failure::failed(format!(
+            "{package} no longer exists: it was removed, or its creation failed"
+        ))),
+        _ if view.get(&PackageKey::new(package))?.is_none_or(|found| found.op != op) => {
+            Err(Failure::failed(format!("{package} was removed and created again during the wait")))
         }
         Availability::Usable { on } => Ok(ControlFlow::Break(on)),
         Availability::Waiting { state, present, needed, missing, .. } => {
             let missing: Vec<_> = missing.iter().map(|(node, detail)| format!("{node} ({detail})")).collect();
             let on = if missing.is_empty() { "any live target".to_owned() } else { missing.join(", ") };
             Ok(ControlFlow::Continue(format!(
-                "{unit} is {}, on {present} of {needed} nodes; not on {on}; check its progress with metactl icp status {unit}",
+                "{package} is {}, on {present} of {needed} nodes; not on {on}; check its progress with metactl icp status {package}",
                 show::word(&state)
             )))
         }

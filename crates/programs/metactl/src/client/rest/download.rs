@@ -8,7 +8,7 @@ use std::{
 };
 
 use futures_util::TryStreamExt as _;
-use records::{UnitId, keys::encode_value};
+use records::{PackageId, keys::encode_value};
 use reqwest::{Method, StatusCode, header};
 use tokio::time::timeout;
 
@@ -23,7 +23,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A file to download.
 pub(crate) struct PackageFile<'a> {
-    pub unit: &'a UnitId,
+    pub package: &'a PackageId,
     /// The package's operation id. With it, the file is also served while the package is being removed.
     pub op: Option<&'a str>,
     /// The path within the package, for messages.
@@ -67,9 +67,9 @@ impl Dispatchers {
         file: &PackageFile<'_>,
         to: &mut dyn Sink,
     ) -> Result<(), Failure> {
-        let PackageFile { unit, path, .. } = file;
+        let PackageFile { package, path, .. } = file;
         let query = file.op.map(|op| format!("?op={}", encode_value(op))).unwrap_or_default();
-        let route = format!("{}/files/{}{query}", path_of(unit), file.hash);
+        let route = format!("{}/files/{}{query}", path_of(package), file.hash);
         let stalled = || Failure::unavailable(format!("{path}: no data received for {STALL_TIMEOUT:?}"));
         let (mut hasher, mut received, mut tries) = (blake3::Hasher::new(), 0u64, 0);
         loop {
@@ -98,7 +98,7 @@ impl Dispatchers {
                     Ok(Ok(_)) => {
                         received = 0;
                         break Failure::failed(format!(
-                            "{path} failed its checksum: run metactl icp check {unit} to find the damaged copy"
+                            "{path} failed its checksum: run metactl icp check {package} to find the damaged copy"
                         ));
                     }
                     Ok(Err(error)) => {

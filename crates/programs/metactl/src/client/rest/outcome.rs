@@ -155,5 +155,5 @@ impl Attempts {
 
 /// True for a 503 that every other dispatcher would return too.
 pub(super) fn is_lasting(response: &Response) -> bool {
-    [Class::NoServerNode, Class::Frozen].iter().any(|class| error_code(response) == Some(class.code()))
+    [Class::NoLiveNode, Class::Frozen].iter().any(|class| error_code(response) == Some(class.code()))
 }

@@ -186,8 +186,8 @@ async fn the_outcome_is_unknown_only_if_the_request_was_sent() {
     testkit::pace_clock();
     let closed_port = testkit::closed_port().to_string();
     let message = |failure: Failure| failure.with_check_command("run status t1").to_string();
-    let refused = message(post(vec![closed_port]).await.unwrap_err());
-    assert!(!refused.contains("outcome is unknown"), "{refused}");
+    let rejected = message(post(vec![closed_port]).await.unwrap_err());
+    assert!(!rejected.contains("outcome is unknown"), "{rejected}");
     let lost = message(post(vec![server(None).await]).await.unwrap_err());
     assert!(lost.ends_with("the outcome is unknown: check with metactl run status t1"), "{lost}");
 }

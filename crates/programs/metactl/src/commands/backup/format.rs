@@ -19,7 +19,7 @@
 
 use etcd_api::snapshot::Summary;
 use package_files::{Digest, check_id};
-use records::UnitId;
+use records::PackageId;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -91,7 +91,7 @@ pub(crate) struct Index {
     pub snapshot_bytes: u64,
     /// The total size of the distinct package files.
     pub package_bytes: u64,
-    pub packages: Vec<Package>,
+    pub packages: Vec<PackageEntry>,
     /// The packages that `--allow-missing-packages` left out.
     pub missing: Vec<Missing>,
     /// Set in an encrypted backup, whose stored index has empty `packages` and `missing`.
@@ -116,15 +116,16 @@ pub(crate) struct Encrypted {
 pub(crate) struct PackageList {
     /// The key of the hash that names manifests and files.
     pub name_key: Digest,
-    pub packages: Vec<Package>,
+    pub packages: Vec<PackageEntry>,
     pub missing: Vec<Missing>,
 }
 
 /// A package whose files are in the backup.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Package {
+pub(crate) struct PackageEntry {
     #[serde(flatten)]
-    pub unit: UnitId,
+    #[serde(rename = "unit")]
+    pub id: PackageId,
     /// The operation id in the package's record. Nodes accept a copy only under this id.
     pub op: String,
     pub manifest: Digest,
@@ -165,8 +166,8 @@ impl Index {
 
     /// Validates the names that become directories in a work directory. They were read from `path`.
     pub(crate) fn check_names(&self, path: &Location) -> Result<(), Failure> {
-        for Package { unit, op, .. } in &self.packages {
-            let checked = [&unit.name, &unit.version, op].into_iter().try_for_each(|id| check_id(id));
+        for PackageEntry { id: package, op, .. } in &self.packages {
+            let checked = [&package.name, &package.version, op].into_iter().try_for_each(|id| check_id(id));
             checked.map_err(|error| failure(path, format!("invalid package: {error}")))?;
         }
         Ok(())

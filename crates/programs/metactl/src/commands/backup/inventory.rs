@@ -6,19 +6,19 @@ use kv_client::TypedKey as _;
 use kv_types::Revision;
 use package_files::{Digest, FileEntry, Manifest, Modes};
 use records::{
-    Scope, UnitId, View,
-    keys::{ManifestKey, PinKey, UnitKey, below},
-    record::{self, Unit, UnitOrigin, UnitState},
+    PackageId, Scope, View,
+    keys::{ManifestKey, PackageKey, PinKey, below},
+    record::{self, Package, PackageOrigin, PackageState},
 };
 
-use super::format::{Missing, Package};
+use super::format::{Missing, PackageEntry};
 use crate::{exit::Failure, store::Store};
 
 /// The packages at one revision.
 #[derive(Default)]
 pub(crate) struct Inventory {
     /// Newest first, because a new package is the most likely to be removed before it is downloaded.
-    pub packages: Vec<Package>,
+    pub packages: Vec<PackageEntry>,
     /// The packages whose records are unreadable.
     pub unreadable: Vec<Missing>,
 }
@@ -26,49 +26,49 @@ pub(crate) struct Inventory {
 impl Inventory {
     /// Reads the packages at `revision`.
     pub(crate) async fn collect(store: &Store, revision: Revision) -> Result<Self, Failure> {
-        let scope = Scope::default().and_all::<UnitKey>().and_all::<PinKey>();
+        let scope = Scope::default().and_all::<PackageKey>().and_all::<PinKey>();
         let view = crate::client::load_at(store, scope, revision).await?;
         let mut inventory = Self::default();
-        for key in view.keys::<UnitKey>()? {
+        for key in view.keys::<PackageKey>()? {
             if let Some(error) = view.read_error(&key)? {
-                inventory.add_unreadable(&key.unit, format!("its record is unreadable: {error}"));
+                inventory.add_unreadable(&key.package, format!("its record is unreadable: {error}"));
             }
         }
-        let mut units = view.all::<UnitKey>()?;
-        units.sort_by_key(|(_, found)| Reverse(found.create_revision));
-        for (UnitKey { unit }, found) in units {
-            if !is_needed(&view, &unit, &found)? {
+        let mut packages = view.all::<PackageKey>()?;
+        packages.sort_by_key(|(_, found)| Reverse(found.create_revision));
+        for (PackageKey { package }, found) in packages {
+            if !is_needed(&view, &package, &found)? {
                 continue;
             }
             let Some(digest) = found.manifest.as_ref().and_then(|text| text.parse::<Digest>().ok()) else {
-                inventory.add_unreadable(&unit, "its record names no manifest".to_owned());
+                inventory.add_unreadable(&package, "its record names no manifest".to_owned());
                 continue;
             };
-            inventory.packages.push(Package { unit, op: found.op.clone(), manifest: digest });
+            inventory.packages.push(PackageEntry { id: package, op: found.op.clone(), manifest: digest });
         }
         Ok(inventory)
     }
 
-    fn add_unreadable(&mut self, unit: &UnitId, reason: String) {
-        self.unreadable.push(Missing { package: unit.to_string(), reason });
+    fn add_unreadable(&mut self, package: &PackageId, reason: String) {
+        self.unreadable.push(Missing { package: package.to_string(), reason });
     }
 }
 
 /// True if a job can still start on the package. A restored cluster rolls back or deletes every other package.
-pub(crate) fn is_needed(view: &View, unit: &UnitId, found: &Unit) -> Result<bool, Failure> {
-    let is_pinned = view.count(&below(PinKey::PREFIX, unit))? > 0;
+pub(crate) fn is_needed(view: &View, package: &PackageId, found: &Package) -> Result<bool, Failure> {
+    let is_pinned = view.count(&below(PinKey::PREFIX, package))? > 0;
     Ok(match found.state {
-        UnitState::Ready => is_pinned || found.origin != UnitOrigin::Private,
-        UnitState::Removing => is_pinned,
-        UnitState::Creating | UnitState::Purging => false,
+        PackageState::Ready => is_pinned || found.origin != PackageOrigin::Private,
+        PackageState::Removing => is_pinned,
+        PackageState::Creating | PackageState::Purging => false,
     })
 }
 
 /// True if a snapshot that is taken now would no longer need the package.
-pub(crate) async fn is_obsolete(store: &Store, package: &Package) -> Result<bool, Failure> {
-    let view = crate::client::load_from(store, Scope::version(&package.unit)).await?;
-    match view.readable(&UnitKey::new(&package.unit))? {
-        Some(found) if found.op == package.op => Ok(!is_needed(&view, &package.unit, &found)?),
+pub(crate) async fn is_obsolete(store: &Store, package: &PackageEntry) -> Result<bool, Failure> {
+    let view = crate::client::load_from(store, Scope::version(&package.id)).await?;
+    match view.readable(&PackageKey::new(&package.id))? {
+        Some(found) if found.op == package.op => Ok(!is_needed(&view, &package.id, &found)?),
         _ => Ok(true),
     }
 }
@@ -76,7 +76,7 @@ pub(crate) async fn is_obsolete(store: &Store, package: &Package) -> Result<bool
 /// Reads a package's manifest. Returns `None` if its record is missing or damaged.
 pub(crate) async fn manifest(
     store: &Store,
-    package: &Package,
+    package: &PackageEntry,
     revision: Revision,
 ) -> Result<Option<Manifest>, Failure> {
     let key = ManifestKey { digest: package.manifest.to_string() };

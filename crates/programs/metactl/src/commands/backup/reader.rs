@@ -13,7 +13,7 @@ use super::{
     catalog,
     encryption::Identities,
     format::{
-        ENCRYPTED, FILES, Index, MANIFESTS, MAX_INDEX_BYTES, PACKAGE_LIST, Package, PackageList, SHARED,
+        ENCRYPTED, FILES, Index, MANIFESTS, MAX_INDEX_BYTES, PACKAGE_LIST, PackageEntry, PackageList, SHARED,
         SNAPSHOT, blob_path,
     },
     storage::{Location, at, failure, of_io, read_limited},
@@ -74,7 +74,7 @@ impl Reader {
         for package in &self.index.packages {
             for file in self.manifest(package)?.files() {
                 if verified.insert((file.blake3, file.size)) {
-                    let user = show::one_line(&format!("it is {} of package {}", file.path, package.unit));
+                    let user = show::one_line(&format!("it is {} of package {}", file.path, package.id));
                     self.copy_file(file, &mut io::sink()).map_err(|failure| failure.with_note(&user))?;
                     done += file.size;
                     progress.bytes("verifying", done, self.index.package_bytes);
@@ -95,14 +95,14 @@ impl Reader {
     }
 
     /// Reads a package's manifest, and verifies its digest.
-    pub(crate) fn manifest(&self, package: &Package) -> Result<Manifest, Failure> {
+    pub(crate) fn manifest(&self, package: &PackageEntry) -> Result<Manifest, Failure> {
         let path = self.blobs.join(&blob_path(MANIFESTS, &package.manifest, self.name_key.as_ref()));
         let bytes = match self.name_key {
             Some(_) => read_limited(&path, self.identities.decrypt(&path)?, MAX_MANIFEST_BYTES)?,
             None => path.read(MAX_MANIFEST_BYTES)?,
         };
         let damaged =
-            |cause: &dyn Display| failure(&path, format!("damaged manifest of {}: {cause}", package.unit));
+            |cause: &dyn Display| failure(&path, format!("damaged manifest of {}: {cause}", package.id));
         let manifest: Manifest = serde_json::from_slice(&bytes).map_err(|error| damaged(&error))?;
         if manifest.digest() == package.manifest { Ok(manifest) } else { Err(damaged(&"checksum mismatch")) }
     }

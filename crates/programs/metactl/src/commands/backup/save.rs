@@ -21,7 +21,7 @@ use records::{
 
 use super::{
     Target,
-    format::{Index, Missing, Package},
+    format::{Index, Missing, PackageEntry},
     inventory::{self, Inventory, is_obsolete},
     reader::copy_snapshot,
     storage::Location,
@@ -129,7 +129,7 @@ impl Attempt<'_> {
         }
         let mut progress = show::Progress::new();
         for package in inventory.packages {
-            let name = package.unit.to_string();
+            let name = package.id.to_string();
             if progress.is_live() {
                 progress.status(format!("saving {name}"));
             }
@@ -169,7 +169,11 @@ impl Attempt<'_> {
     }
 
     /// Reads a manifest, and reconnects once: a long transfer may have outlasted the login or the replica.
-    async fn manifest(&mut self, package: &Package, revision: Revision) -> Result<Option<Manifest>, Failure> {
+    async fn manifest(
+        &mut self,
+        package: &PackageEntry,
+        revision: Revision,
+    ) -> Result<Option<Manifest>, Failure> {
         if let Ok(manifest) = inventory::manifest(&self.store, package, revision).await {
             return Ok(manifest);
         }
@@ -180,7 +184,7 @@ impl Attempt<'_> {
     async fn add_package(
         &mut self,
         draft: &mut Draft<'_>,
-        package: &Package,
+        package: &PackageEntry,
         manifest: Option<Manifest>,
     ) -> Result<(), Failure> {
         let key = ManifestKey { digest: package.manifest.to_string() }.encode();
@@ -193,7 +197,7 @@ impl Attempt<'_> {
 
     async fn download(
         &mut self,
-        package: &Package,
+        package: &PackageEntry,
         file: &FileEntry,
         to: &mut Output,
     ) -> Result<(), Failure> {
@@ -204,7 +208,7 @@ impl Attempt<'_> {
         let hash = file.blake3.to_string();
         // With `op`, a package that is being removed is served too.
         let op = Some(package.op.as_str());
-        let wanted = PackageFile { unit: &package.unit, op, path: &file.path, size: file.size, hash: &hash };
+        let wanted = PackageFile { package: &package.id, op, path: &file.path, size: file.size, hash: &hash };
         dispatchers.download_into(&wanted, to).await
     }
 }

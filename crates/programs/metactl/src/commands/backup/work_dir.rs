@@ -13,7 +13,7 @@ use std::{
 use package_files::{Manifest, PackageStore, Sealed, StoreError, StoreOptions};
 
 use super::{
-    format::Package,
+    format::PackageEntry,
     reader::{Named, Reader},
     storage::{at, failure, local::lock_file},
 };
@@ -50,7 +50,7 @@ pub(crate) fn restore(backup: &Reader, work_dir: &Path) -> Result<(), Failure> {
     let _lock = lock(work_dir)?;
     let store = PackageStore::open(work_dir, StoreOptions { min_free_bytes: 0 }).map_err(at(work_dir))?;
     let restored = packages.iter().try_for_each(|package| {
-        let context = format!("failed to restore package {}", package.unit);
+        let context = format!("failed to restore package {}", package.id);
         restore_package(&store, backup, package).map_err(|failure| failure.with_context(&context))
     });
     // A restore often runs as root, but the node runs as the owner of the directory.
@@ -61,20 +61,20 @@ pub(crate) fn restore(backup: &Reader, work_dir: &Path) -> Result<(), Failure> {
         [work_dir.join(LOCK), layout.store()].iter().try_for_each(|path| hand_over(path, true))?;
         hand_over(&layout.packages(), false)?;
         // Directories that the package store did not publish belong to the user.
-        for Package { unit, .. } in packages {
-            if matches!(store.installed(&unit.name, &unit.version), Ok(Some(found)) if !found.is_tentative())
+        for PackageEntry { id: package_id, .. } in packages {
+            if matches!(store.installed(&package_id.name, &package_id.version), Ok(Some(found)) if !found.is_tentative())
             {
-                let versions = layout.packages().join(&unit.name);
+                let versions = layout.packages().join(&package_id.name);
                 hand_over(&versions, false)?;
-                hand_over(&versions.join(&unit.version), true)?;
+                hand_over(&versions.join(&package_id.version), true)?;
             }
         }
     }
     restored
 }
 
-fn restore_package(store: &PackageStore, backup: &Reader, package: &Package) -> Result<(), Failure> {
-    let (name, version, op) = (&package.unit.name, &package.unit.version, &package.op);
+fn restore_package(store: &PackageStore, backup: &Reader, package: &PackageEntry) -> Result<(), Failure> {
+    let (name, version, op) = (&package.id.name, &package.id.version, &package.op);
     let installed = store.installed(name, version).map_err(of_store)?;
     let is_same = installed.as_ref().is_some_and(|found| found.op == *op);
     if is_same && store.verify(name, version).is_ok_and(|report| report.is_clean()) {

@@ -36,7 +36,7 @@ pub(crate) async fn reconcilers(
 /// Names each process that has not responded. If no node has, the dispatcher that asked them is the likelier cause, and its
 /// error names it.
 fn unreachable_warnings(unreachable: &[Unreachable], live: &[Node]) -> Vec<String> {
-    let nodes = live.iter().filter(|node| node.is_server()).count();
+    let nodes = live.iter().filter(|node| node.runs_jobs()).count();
     let silent = Vec::from_iter(unreachable.iter().filter(|process| process.role == "server"));
     let is_reported = live.iter().any(|node| node.fault(&Fault::NODES_UNREACHABLE).is_some());
     if let Some(first) = silent.first()

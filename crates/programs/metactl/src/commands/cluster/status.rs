@@ -8,11 +8,11 @@ use etcd_api::pb::etcdserverpb::alarm_request::AlarmAction;
 use etcd_api::socket_url::preferred_url;
 use records::{
     Scope, View,
-    frozen::refuse_if_frozen,
+    frozen::reject_if_frozen,
     health::{self, Alarm, ClusterHealth, ClusterVerdict, Observed, Quorum},
-    keys::{DeploymentKey, NodeKey, UnitKey},
+    keys::{DeploymentKey, NodeKey, PackageKey},
     live,
-    record::UnitState,
+    record::PackageState,
 };
 use rest_types::{DeploymentRow, FlinkClusterRow, FlinkClusters};
 use serde_json::{Value, json};
@@ -177,12 +177,11 @@ impl Page {
         let reconcilers = reconcilers.reconcilers;
         let health = health::assess(&observed, Some(view))?;
 
-        let no_server =
-            health.reasons.iter().filter(|reason| reason.kind == health::ReasonKind::NoServerNode);
+        let no_server = health.reasons.iter().filter(|reason| reason.kind == health::ReasonKind::NoLiveNode);
         let mut restated: Vec<_> = no_server.map(|reason| reason.text.clone()).collect();
         restated.extend((!quorum.is_healthy()).then(|| quorum.to_string()));
         restated.extend(observed.alarms.iter().map(|(alarm, replica)| alarm.describe(replica)));
-        restated.extend(refuse_if_frozen(view).err().map(|rejection| rejection.text));
+        restated.extend(reject_if_frozen(view).err().map(|rejection| rejection.text));
         restated.extend(tls_failures(&census));
         Ok(Self {
             health,
@@ -366,12 +365,12 @@ fn named(members: &[pb::Member], id: u64, kind: pb::AlarmType) -> (Alarm, String
 
 fn counts(live: &Live) -> Result<Value, Failure> {
     let nodes = live.view.all::<NodeKey>()?;
-    let units = live.view.all::<UnitKey>()?;
+    let packages = live.view.all::<PackageKey>()?;
     Ok(json!({
         "dispatchers": nodes.iter().filter(|(_, node)| node.is_dispatcher()).count(),
-        "server nodes": nodes.iter().filter(|(_, node)| node.is_server()).count(),
-        "packages": units.len(),
-        "packages ready": units.iter().filter(|(_, unit)| unit.state == UnitState::Ready).count(),
+        "server nodes": nodes.iter().filter(|(_, node)| node.runs_jobs()).count(),
+        "packages": packages.len(),
+        "packages ready": packages.iter().filter(|(_, package)| package.state == PackageState::Ready).count(),
         "runs": live.runs,
         "runs in progress": live.runs_in_progress,
         "jobs": live.jobs,

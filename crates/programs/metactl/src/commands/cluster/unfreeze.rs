@@ -12,8 +12,8 @@ use records::{
     deployments::mark_restored,
     frozen,
     jobs::{Cancel, job as job_view},
-    keys::{DeploymentKey, FrozenKey, JobKey, RunKey, UnitKey},
-    record::{Job, Phase, UnitState},
+    keys::{DeploymentKey, FrozenKey, JobKey, PackageKey, RunKey},
+    record::{Job, PackageState, Phase},
     rights::{self, Right},
     tokens,
 };
@@ -119,7 +119,7 @@ impl Unfreeze {
         let view = globals
             .client()
             .load_live(
-                Scope::default().and_all::<UnitKey>().and_all::<FrozenKey>().and_all::<DeploymentKey>(),
+                Scope::default().and_all::<PackageKey>().and_all::<FrozenKey>().and_all::<DeploymentKey>(),
             )
             .await?
             .view;
@@ -285,9 +285,11 @@ fn unfinished(view: &View) -> Result<Vec<Unfinished>, Failure> {
         let (state, note) = (record.status().as_str().to_owned(), record.describe_restore().to_owned());
         found.push(Unfinished { kind: "deployment", id: key.name, state, note });
     }
-    for (key, unit) in view.all::<UnitKey>()?.into_iter().filter(|(_, unit)| unit.state != UnitState::Ready) {
-        let state = unit.state.as_str().to_owned();
-        found.push(Unfinished { kind: "package", id: key.unit.to_string(), state, note: String::new() });
+    for (key, package) in
+        view.all::<PackageKey>()?.into_iter().filter(|(_, package)| package.state != PackageState::Ready)
+    {
+        let state = package.state.as_str().to_owned();
+        found.push(Unfinished { kind: "package", id: key.package.to_string(), state, note: String::new() });
     }
     Ok(found)
 }

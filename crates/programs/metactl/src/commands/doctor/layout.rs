@@ -30,7 +30,7 @@ pub(crate) fn placement(census: &Census, view: &View) -> Result<Option<Placement
             if node.is_dispatcher() {
                 placement.dispatchers.insert(host_of(node.rest_address.as_ref()?)?);
             }
-            if node.is_server() {
+            if node.runs_jobs() {
                 placement.nodes.insert(host_of(node.node_address.as_ref()?)?);
             }
         }

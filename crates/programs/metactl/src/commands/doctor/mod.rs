@@ -15,13 +15,13 @@ use kv_types::{KeyRange, RangeRequest};
 use records::health::EVICTIONS;
 use records::keys::FlinkApplicationKey;
 use records::{
-    Scope, UnitId, View, Violation,
+    PackageId, Scope, View, Violation,
     deployments::Status,
     health::{Observed, Replica, odd_hosts, overloaded},
     invariants,
-    keys::{DeploymentKey, JobKey, NodeKey, ScheduleKey, SecretKey, UnitKey},
+    keys::{DeploymentKey, JobKey, NodeKey, PackageKey, ScheduleKey, SecretKey},
     kinds,
-    nodes::{failing::FailingReconcilers, live, live_servers},
+    nodes::{failing::FailingReconcilers, live, live_nodes},
     packages::{PackageHolder, held_by},
 };
 use rest_types::{FlinkClusters, SecretRow, Secrets};
@@ -83,7 +83,7 @@ impl Doctor {
             None => check_packages(globals, store, &view).await?,
         };
         warnings.extend(unchecked);
-        let full = live_servers(&view)?.into_iter().filter_map(|(of, node)| {
+        let full = live_nodes(&view)?.into_iter().filter_map(|(of, node)| {
             Some(format!("node {} cannot store packages or output: {}", of.node, node.disk_problem()?))
         });
         warnings.extend(full);
@@ -211,27 +211,28 @@ async fn check_packages(
     store: &RawStore,
     view: &View,
 ) -> Result<(Vec<Violation>, Vec<String>), Failure> {
-    let has_servers = !live_servers(view)?.is_empty();
+    let has_servers = !live_nodes(view)?.is_empty();
     let (mut lost, mut warnings) = (Vec::new(), Vec::new());
-    for (unit, Copies { status, intact, offline, problems }) in
+    for (package, Copies { status, intact, offline, problems }) in
         globals.client().copies(view, DISK_TIMEOUT).await?
     {
-        if status == "LOST" && is_unused(store, &unit).await? {
+        if status == "LOST" && is_unused(store, &package).await? {
             continue;
         }
         let details: String = problems.iter().map(|problem| format!("; {problem}")).collect();
         if status == "LOST" && offline == 0 && has_servers {
             let text = format!(
-                "no node has an intact copy of {unit}: restore it with metactl icp create or import{details}"
+                "no node has an intact copy of {package}: restore it with metactl icp create or import{details}"
             );
-            lost.push(Violation { invariant: "LOST", key: UnitKey { unit }.encode(), text });
+            lost.push(Violation { invariant: "LOST", key: PackageKey { package }.encode(), text });
         } else if matches!(status, "LOST" | "DEGRADED") || (status == "READY" && !problems.is_empty()) {
-            warnings.push(format!("package {unit} is {status} with {intact} intact copies{details}"));
+            warnings.push(format!("package {package} is {status} with {intact} intact copies{details}"));
         } else if status == "REMOVING" {
-            let holders = held_by(&load_from(store, Scope::default().and_references(&unit)).await?, &unit)?;
+            let holders =
+                held_by(&load_from(store, Scope::default().and_references(&package)).await?, &package)?;
             if !holders.is_empty() {
                 warnings.push(format!(
-                    "package {unit} is REMOVING, but held by {}: to keep it, repeat metactl icp create with the same files",
+                    "package {package} is REMOVING, but held by {}: to keep it, repeat metactl icp create with the same files",
                     PackageHolder::list(&holders)
                 ));
             }
@@ -241,10 +242,10 @@ async fn check_packages(
 }
 
 /// True for a package that only waits for its removal, such as the JAR of an ended run. A backup omits its files.
-async fn is_unused(store: &RawStore, unit: &UnitId) -> Result<bool, Failure> {
-    let view = load_from(store, Scope::version(unit)).await?;
-    match view.readable(&UnitKey::new(unit))? {
-        Some(found) => Ok(!super::backup::is_needed(&view, unit, &found)?),
+async fn is_unused(store: &RawStore, package: &PackageId) -> Result<bool, Failure> {
+    let view = load_from(store, Scope::version(package)).await?;
+    match view.readable(&PackageKey::new(package))? {
+        Some(found) => Ok(!super::backup::is_needed(&view, package, &found)?),
         None => Ok(true),
     }
 }

@@ -21,8 +21,8 @@ use records::{
     invariants::Screen,
     keys::{
         CopyKey, DeploymentKey, JarKey, JobAssignedKey, JobCancelKey, JobIndexKey, JobKey, JobLiveKey,
-        JobOwnerKey, ManifestKey, NameKey, PinKey, RunIndexKey, RunKey, RunLiveKey, RunOwnerKey, RunTokenKey,
-        ScheduleKey, UnitKey, UseKey,
+        JobOwnerKey, ManifestKey, NameKey, PackageKey, PinKey, RunIndexKey, RunKey, RunLiveKey, RunOwnerKey,
+        RunTokenKey, ScheduleKey, UseKey,
     },
     kinds::{self, Class, Retention},
     record::{Job, PackageRef, Phase, Run},
@@ -39,7 +39,7 @@ const UNRELATED: [&str; 14] = [
     JobCancelKey::PREFIX,
     RunLiveKey::PREFIX,
     RunOwnerKey::PREFIX,
-    UnitKey::PREFIX,
+    PackageKey::PREFIX,
     DeploymentKey::PREFIX,
     PinKey::PREFIX,
     ManifestKey::PREFIX,
@@ -144,8 +144,8 @@ fn references(kv: &Arc<KeyValue>) -> Vec<String> {
         if !job.state.is_terminal() {
             keys.push(JobLiveKey::new(&id).encode());
             keys.extend(job.placed.iter().map(|placed| JobAssignedKey::new(&placed.node, &id).encode()));
-            for PackageRef { unit, .. } in job.packages() {
-                keys.extend([PinKey::new(unit, &id).encode(), UnitKey::new(unit).encode()]);
+            for PackageRef { id: package, .. } in job.packages() {
+                keys.extend([PinKey::new(package, &id).encode(), PackageKey::new(package).encode()]);
             }
             keys.extend(job.membership().map(|member| DeploymentKey::new(&member.deployment).encode()));
         }

@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use records::View;
-use records::frozen::refuse_if_frozen;
+use records::frozen::reject_if_frozen;
 use records::keys::{FrozenKey, JobKey, JobOwnerKey, NodeDrainKey, NodeKey};
-use records::nodes::{departed, departures_scope, is_draining, live_servers};
+use records::nodes::{departed, departures_scope, is_draining, live_nodes};
 use records::record::{Capability, JobRole, Node, Resources};
 use serde_json::json;
 
@@ -68,7 +68,7 @@ pub(super) async fn run(globals: &Globals, store: &RawStore, backups: Option<&Pa
     });
     let hosts = Hosts::visit(installation);
     let frozen =
-        refuse_if_frozen(&view).err().map(|_| not_checked("the cluster is frozen, so no node is registered"));
+        reject_if_frozen(&view).err().map(|_| not_checked("the cluster is frozen, so no node is registered"));
     let is_store_only = frozen.is_none() && has_only_replicas(&view, listed.as_deref())?;
     let unseen = if is_store_only { None } else { frozen.clone().or(unregistered(&view, listed)?) };
     // A problem is worth naming even if some nodes could not be checked.
@@ -148,7 +148,7 @@ fn unregistered(view: &View, listed: Option<Vec<String>>) -> Result<Option<Strin
     if let Some(names) = enumerate(missing) {
         return Ok(Some(not_checked(&format!("there is no registration of {names}"))));
     }
-    Ok(live_servers(view)?.is_empty().then(|| not_checked("no node is registered")))
+    Ok(live_nodes(view)?.is_empty().then(|| not_checked("no node is registered")))
 }
 
 fn configs(hosts: &Hosts) -> Verdict {
@@ -221,7 +221,7 @@ fn capacity(view: &View) -> Result<Option<String>, Failure> {
     });
     let used = owners.iter().map(|(_, owner)| owner.demand()).fold(Resources::default(), Resources::plus);
     let mut open = Vec::new();
-    for (id, node) in live_servers(view)? {
+    for (id, node) in live_nodes(view)? {
         if !is_draining(view, &id.node)? {
             open.push((id.node, node.capacity()));
         }
@@ -253,7 +253,7 @@ fn on_nodes(
     problem: &str,
     remedy: &str,
 ) -> Result<Option<String>, Failure> {
-    let failing = live_servers(view)?.into_iter().filter(|(_, node)| fails(node));
+    let failing = live_nodes(view)?.into_iter().filter(|(_, node)| fails(node));
     let names = enumerate(failing.map(|(id, _)| id.node).collect());
     Ok(names.map(|names| format!("{problem} on {names}: {remedy}")))
 }

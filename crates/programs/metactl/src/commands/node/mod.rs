@@ -5,7 +5,7 @@ mod list;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use records::{JobId, UnitId};
+use records::{JobId, PackageId};
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -150,7 +150,7 @@ impl Drain {
 
     async fn copy_packages(&self, globals: &Globals, timeout: Duration) -> Result<(), Failure> {
         let (node, mut status) = (&self.node, String::new());
-        let report = |packages: &[UnitId]| {
+        let report = |packages: &[PackageId]| {
             let count = if packages.len() == 1 {
                 "1 package".to_owned()
             } else {

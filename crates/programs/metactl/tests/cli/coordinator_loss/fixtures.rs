@@ -41,8 +41,8 @@ impl KillableNode {
         let (mut options, connect) = cluster.node_setup(name);
         options.lease = ttl;
         // The renewal interval and the safety margin must fit into a short lease.
-        options.host.keep_alive = options.host.keep_alive.min(ttl / 5);
-        options.host.lease_margin = ttl / 4;
+        options.config.keep_alive = options.config.keep_alive.min(ttl / 5);
+        options.config.lease_margin = ttl / 4;
         let node =
             runtime.spawn(async move { Node::start(connect(), options, Shutdown::new()).await.unwrap() });
         let node = node.await.unwrap();

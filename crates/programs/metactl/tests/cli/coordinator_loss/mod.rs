@@ -15,8 +15,8 @@ use std::{
 
 use records::{
     Scope, View,
-    keys::{CopyKey, UnitKey},
-    record::{Unit, UnitState},
+    keys::{CopyKey, PackageKey},
+    record::{Package, PackageState},
 };
 use rustix::process::{Pid, Signal, kill_process};
 use testkit::eventually_async;
@@ -66,13 +66,13 @@ impl KillableCluster {
     }
 
     /// Waits until the only package is CREATING and this many nodes have recorded their copy.
-    async fn wait_until_creating_with_copies(&self, copies: usize) -> Unit {
+    async fn wait_until_creating_with_copies(&self, copies: usize) -> Package {
         eventually_async(TIMEOUT, "the operation is in progress", || async {
             let view = View::load(&*self.cluster.kv, Scope::packages()).await.unwrap();
-            let package = view.all::<UnitKey>().unwrap().pop().map(|(_, package)| package.value);
+            let package = view.all::<PackageKey>().unwrap().pop().map(|(_, package)| package.value);
             let has_copies = view.all::<CopyKey>().unwrap().len() == copies;
             match package {
-                Some(package) if package.state == UnitState::Creating && has_copies => Ok(package),
+                Some(package) if package.state == PackageState::Creating && has_copies => Ok(package),
                 _ => Err("not yet".to_owned()),
             }
         })
@@ -81,7 +81,7 @@ impl KillableCluster {
 
     /// Starts `icp create` through a proxy that stalls the upload, and waits until both nodes have the bytes that were
     /// sent. Returns the command, the proxy and the package's record.
-    async fn stalled_create(&self) -> (Child, StallingProxy, Unit) {
+    async fn stalled_create(&self) -> (Child, StallingProxy, Package) {
         fs::write(self.cluster.dir.path().join("big.jar"), content()).unwrap();
         let proxy = StallingProxy::start(self.cluster.dispatcher.rest_address, STALLS_AT).await;
         let child =
@@ -102,7 +102,7 @@ impl KillableCluster {
 
     /// Starts `icp register` for files that are already on n1 and n2. It waits for n3, which has crashed but is still
     /// registered. Returns the command and the package's record.
-    async fn stalled_register(&mut self) -> (Child, Unit) {
+    async fn stalled_register(&mut self) -> (Child, Package) {
         for node in ["n1", "n2"] {
             let file = self.cluster.package_file(node, "a.jar");
             fs::create_dir_all(file.parent().unwrap()).unwrap();

@@ -15,9 +15,9 @@ use std::{
 };
 
 use dispatcher::{Dispatcher, DispatcherOptions};
-use jobmaster::{HostConfig, Node, NodeOptions, SandboxConfig};
+use jobmaster::{Node, NodeConfig, NodeOptions, SandboxConfig};
 use kv_client::{EtcdKv, Kv};
-use records::{Scope, TxnBuilder, View, commit, keys::UnitKey, record::UnitState};
+use records::{Scope, TxnBuilder, View, commit, keys::PackageKey, record::PackageState};
 use replica::Replica;
 use serde_json::Value;
 use server_runtime::{ByteSize, Shutdown, security::SecurityOptions};
@@ -90,7 +90,7 @@ impl TestCluster {
         };
         let kv = connect_as(&admin);
         let dispatcher_kv = connect_as(&dispatcher_cert);
-        let host = HostConfig { security: security(&pki, &dispatcher_cert), ..HostConfig::default() };
+        let host = NodeConfig { security: security(&pki, &dispatcher_cert), ..NodeConfig::default() };
         let shutdown = Shutdown::new();
         let mut options = DispatcherOptions {
             node_name: "d1".into(),
@@ -118,14 +118,14 @@ impl TestCluster {
     /// Issues a node's certificate. Returns its options, and a function that connects it in the current runtime.
     pub(crate) fn node_setup(&self, name: &str) -> (NodeOptions, impl FnOnce() -> Arc<dyn Kv> + use<>) {
         let cert = self.pki.issue(name, Some(Role::Node));
-        let host = HostConfig {
+        let host = NodeConfig {
             security: security(&self.pki, &cert),
             work_dir: self.dir.path().join(name),
             listen_node: Some(ANY_PORT),
             java: "/no/such/java".into(),
             min_free: ByteSize(0),
             sandbox: SandboxConfig { mode: "off".into(), ..SandboxConfig::default() },
-            ..HostConfig::default()
+            ..NodeConfig::default()
         };
         let options = NodeOptions { name: name.into(), slots: 1, host, ..NodeOptions::default() };
         (options, connector(&self.pki, &cert, &self.replica))
@@ -222,18 +222,20 @@ impl TestCluster {
     /// Writes the record of a package `slow:1` that stays CREATING, because its coordinator is alive but is not working
     /// on it. The record is a copy of that of `lib:1.0`, which must exist.
     pub(crate) async fn add_stuck_package(&self) {
-        let template_key = UnitKey { unit: "lib:1.0".parse().unwrap() };
-        let key = UnitKey { unit: "slow:1".parse().unwrap() };
+        let template_key = PackageKey { package: "lib:1.0".parse().unwrap() };
+        let key = PackageKey { package: "slow:1".parse().unwrap() };
         let view = View::load(&*self.kv, Scope::default().and_key(&template_key)).await.unwrap();
-        let mut unit = view.get(&template_key).unwrap().unwrap().value;
-        unit.state = UnitState::Creating;
-        unit.op = "slow".into();
-        unit.targets = Vec::new();
-        unit.coordinator = self.dispatcher.session.borrow().as_ref().unwrap().me.clone();
+        let mut package = view.get(&template_key).unwrap().unwrap().value;
+        package.state = PackageState::Creating;
+        package.op = "slow".into();
+        package.targets = Vec::new();
+        package.coordinator = self.dispatcher.session.borrow().as_ref().unwrap().me.clone();
         let scope = Scope::default().and_key(&key);
-        commit(&*self.kv, &scope, |_| Ok(TxnBuilder::new().if_absent(&key).put(&key, &unit).returning(())))
-            .await
-            .unwrap();
+        commit(&*self.kv, &scope, |_| {
+            Ok(TxnBuilder::new().if_absent(&key).put(&key, &package).returning(()))
+        })
+        .await
+        .unwrap();
     }
 
     pub(crate) async fn stop(self) {

@@ -43,7 +43,7 @@ pub(crate) fn read(mut variables: Vec<(String, String)>, settings: &mut Settings
             }
             Some(flag) if flags.contains_key(&name) => settings.set(flag, value, Source::Variable(name))?,
             // etcd 3.7 ignores the older names, so they never fail a start.
-            Some(Flag { class: Class::Refused(why), .. }) => {
+            Some(Flag { class: Class::Rejected(why), .. }) => {
                 settings.notes.push(format!("ignoring {name}: {why}"))
             }
             Some(flag) => {

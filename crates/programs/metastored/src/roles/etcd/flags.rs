@@ -1,5 +1,5 @@
 //! Classifies every flag of etcd 3.7 as honoured, accepted without effect because it only tunes etcd's internals, or
-//! refused. The rows are in [`mod@table`], and a test compares them with `docs/reference/etcd-compat.md`.
+//! rejected. The rows are in [`mod@table`], and a test compares them with `docs/reference/etcd-compat.md`.
 
 mod table;
 pub(crate) mod value;
@@ -28,7 +28,7 @@ pub(crate) enum Class {
     /// Has no effect, and causes a warning. The text is the reason.
     Accepted(&'static str),
     /// Requests an unsupported feature, so startup fails. The text says what to do instead.
-    Refused(&'static str),
+    Rejected(&'static str),
 }
 
 /// The Jaro-Winkler similarity above which a name is suggested for a mistyped one.
@@ -104,11 +104,11 @@ mod tests {
         assert!(rows == listed, "docs/reference/etcd-compat.md must have these rows:\n{}", rows.join("\n"));
     }
 
-    /// The rows of the page: the honoured flags, then the refused and the accepted ones by their reason.
+    /// The rows of the page: the honoured flags, then the rejected and the accepted ones by their reason.
     fn rows() -> Vec<String> {
         let support = |flag: &Flag| match flag.class {
             Class::Honoured(_) => (0, "honoured: works as in etcd".to_owned()),
-            Class::Refused(instead) => (1, format!("refused: {instead}")),
+            Class::Rejected(instead) => (1, format!("refused: {instead}")),
             Class::Accepted(why) => (2, format!("accepted: {why}")),
         };
         let mut groups: Vec<(_, Vec<&str>)> = Vec::new();

@@ -147,7 +147,7 @@ impl Settings {
             match flag.class {
                 Class::Honoured(_) => {}
                 Class::Accepted(why) => self.notes.push(format!("{name} has no effect: {why}")),
-                Class::Refused(instead) => return Err(ConfigError::invalid(flag.name, instead)),
+                Class::Rejected(instead) => return Err(ConfigError::invalid(flag.name, instead)),
             }
         }
         Ok(())

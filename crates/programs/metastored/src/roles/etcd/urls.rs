@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn other_urls_are_refused_with_the_reason() {
+    fn other_urls_are_rejected_with_the_reason() {
         let flag = "--listen-peer-urls";
         for (url, why) in [
             ("unix:///run/etcd.sock", "Unix sockets"),

@@ -79,7 +79,7 @@ impl MemDisk {
     }
 
     /// Returns the number of operations that failed because of an injected fault.
-    pub fn refusals(&self) -> u64 {
+    pub fn rejections(&self) -> u64 {
         self.0.lock().injected_failures
     }
 

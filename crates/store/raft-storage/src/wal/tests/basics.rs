@@ -259,7 +259,7 @@ fn the_log_keeps_running_on_a_full_disk_if_it_is_purged() {
         wal.sync().unwrap_or_else(|error| panic!("entry {index}: {error}"));
         wal.purge(Position { term: 1, index }).unwrap();
     }
-    assert!(disk.refusals() > 0, "the disk was full");
+    assert!(disk.rejections() > 0, "the disk was full");
 }
 
 /// A direct I/O writer that fails with the given error. `InvalidInput` is the error of a device with larger sectors.

@@ -108,7 +108,8 @@ fn cells(operator: &OperatorSample) -> Markup {
     ];
     let backpressured = [("backpressured", operator.backpressured.map(percent), "")];
     let known = figures.iter().chain(&backpressured);
-    let known = known.filter_map(|(name, value, unit)| Some(format!("{name} {}{unit}", value.as_ref()?)));
+    let known =
+        known.filter_map(|(name, value, package)| Some(format!("{name} {}{package}", value.as_ref()?)));
     html! {
         td.name {
             bdi { (name(operator)) }

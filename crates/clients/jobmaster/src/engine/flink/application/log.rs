@@ -8,7 +8,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::engine::flink::main_end::JOB_LIMIT;
-use crate::engine::flink::submission::refused;
+use crate::engine::flink::submission::rejection_exit;
 
 /// How many of the last lines of output are searched.
 const SEARCHED_LINES: usize = 5000;
@@ -74,7 +74,7 @@ const TASK_MANAGER: Process = Process { name: "TaskManager", memory: "the run's 
 pub(crate) fn main_failure(dir: &AttemptDir) -> Option<Exit> {
     let cause = cause_after(&MAIN_FAILED, &logs::last_lines(dir.path(), "stdout", SEARCHED_LINES))?;
     let is_second_job = cause.contains(DUPLICATE_JOB) || cause.contains(JOB_LIMIT);
-    Some(refused(if is_second_job { format!("{cause}\n{ONE_JOB}") } else { cause }))
+    Some(rejection_exit(if is_second_job { format!("{cause}\n{ONE_JOB}") } else { cause }))
 }
 
 /// Returns why the last checkpoint has failed, unless one has completed since.
@@ -126,11 +126,11 @@ fn explain(process: &Process, dir: &AttemptDir, exit: &ExitRecord) -> Exit {
         ["stdout", "stderr"].map(|stream| logs::last_lines(dir.path(), stream, SEARCHED_LINES));
     let (name, memory) = (process.name, process.memory);
     let explained = if dir.exceeded_memory() {
-        refused(format!("the {name} exceeded its memory: raise {memory}"))
+        rejection_exit(format!("the {name} exceeded its memory: raise {memory}"))
     } else if let Some(error) = jvm_out_of_memory(&stdout) {
-        refused(format!("the {name} has run out of memory ({error}): raise {memory}"))
+        rejection_exit(format!("the {name} has run out of memory ({error}): raise {memory}"))
     } else if exit.signal.is_some() {
-        refused(format!("the {name} has crashed or was killed"))
+        rejection_exit(format!("the {name} has crashed or was killed"))
     } else {
         explain_output(process, &stdout, &stderr)
     };
@@ -152,10 +152,12 @@ fn explain_output(process: &Process, stdout: &str, stderr: &str) -> Exit {
         return exit;
     }
     if let Some(cause) = jvm_failure(stdout, stderr) {
-        return refused(format!("the JVM of the {} failed to start: {cause}", process.name));
+        return rejection_exit(format!("the JVM of the {} failed to start: {cause}", process.name));
     }
     // A start script reports its errors there.
-    refused(format!("the {} has exited\n{}", process.name, last_messages(stderr)).trim_end().to_owned())
+    rejection_exit(
+        format!("the {} has exited\n{}", process.name, last_messages(stderr)).trim_end().to_owned(),
+    )
 }
 
 /// Returns the last lines that a process has written to its error output.
@@ -186,7 +188,7 @@ fn jvm_failure(stdout: &str, stderr: &str) -> Option<String> {
 
 /// The summary of an exit is its last line that is not indented, which must not be the remedy.
 fn with_indented_details(cause: String) -> Exit {
-    let (lines, exit) = (cause.lines().count(), refused(cause));
+    let (lines, exit) = (cause.lines().count(), rejection_exit(cause));
     let indented = exit.text.lines().enumerate().map(|(at, line)| match at < lines {
         true => line.to_owned(),
         false => format!("  {line}"),

@@ -63,7 +63,7 @@ const FOREGROUND: &str = "start-foreground";
 
 /// What a node adds to the processes of applications.
 #[derive(Debug)]
-pub(crate) struct ApplicationHost {
+pub(crate) struct ApplicationSupport {
     pub installations: Installations,
     /// The name or address under which other nodes reach this one.
     pub host: String,
@@ -155,7 +155,7 @@ impl Start<'_> {
     /// Returns what the job guard needs to start a JobManager or a TaskManager. Reads and writes the disk.
     pub(crate) fn application_process(
         &self,
-        node: Option<&ApplicationHost>,
+        node: Option<&ApplicationSupport>,
         mut direct: Option<DirectStart>,
         role: Role,
     ) -> Result<(Spec, Extras), LaunchError> {
@@ -233,7 +233,7 @@ impl Start<'_> {
         let Some(level) = self.options.sandbox.level.as_ref().filter(|_| !names.is_empty()) else {
             return Ok(directories);
         };
-        let access = StateAccess::new(&self.options.host, Some(level), state_dir)
+        let access = StateAccess::new(&self.options.config, Some(level), state_dir)
             .map_err(|error| self.cannot_start(error))?;
         for path in names.iter().filter_map(|name| access.grantable_path(name)) {
             match open_without_links(&path) {
@@ -301,7 +301,7 @@ impl Start<'_> {
     /// directories that a sandbox must make writable.
     fn write_configuration(
         &self,
-        node: &ApplicationHost,
+        node: &ApplicationSupport,
         member: &Member,
         original: &Path,
         own_home: &OwnHome,
@@ -357,7 +357,7 @@ impl Start<'_> {
             all.insert("high-availability.storageDir".into(), format!("file://{}/ha", tmp.display()));
         }
         all.insert("high-availability.metastore.epoch".into(), self.epoch.to_string());
-        let outage_ms = self.options.host.outage_timeout.as_millis();
+        let outage_ms = self.options.config.outage_timeout.as_millis();
         all.insert("high-availability.metastore.outage-timeout".into(), format!("{outage_ms} ms"));
         let (own, files) =
             settings::security(node, credential(self.job, self.secrets), &self.dir.launch_dir())
@@ -390,7 +390,7 @@ impl Start<'_> {
     }
 
     /// Keeps the new job of a stateful deployment from writing its state to a private directory.
-    fn private_dir_settings(&self, node: &ApplicationHost) -> Result<Vec<conf::Setting>, LaunchError> {
+    fn private_dir_settings(&self, node: &ApplicationSupport) -> Result<Vec<conf::Setting>, LaunchError> {
         let policy = self.job.state_policy();
         if !policy.is_stateful || self.job.is_created() {
             return Ok(Vec::new());

@@ -7,7 +7,7 @@ use std::path::{Component, Path, PathBuf};
 use records::JobId;
 use records::record::Job;
 
-use super::{ApplicationHost, Member, stated_savepoint_dir};
+use super::{ApplicationSupport, Member, stated_savepoint_dir};
 use crate::config::NodeOptions;
 use crate::engine::flink::conf::Setting;
 
@@ -22,12 +22,12 @@ pub(crate) struct PrivateDirs {
 }
 
 impl PrivateDirs {
-    pub(crate) fn of(options: &NodeOptions, node: &ApplicationHost) -> Self {
+    pub(crate) fn of(options: &NodeOptions, node: &ApplicationSupport) -> Self {
         let mut private = vec![node.work_dir.join("jobs")];
         if options.sandbox.level.as_ref().is_some_and(|level| level.has_own_root) {
             private.extend(OF_SANDBOX.map(PathBuf::from));
         }
-        let mut shared = Vec::from_iter(options.host.sandbox.write_paths.iter().map(PathBuf::from));
+        let mut shared = Vec::from_iter(options.config.sandbox.write_paths.iter().map(PathBuf::from));
         shared.extend(node.installations.local_state_dir().map(PathBuf::from));
         Self { private, shared, state_dir: node.installations.state_dir.clone() }
     }

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use records::record::{Job, JobRole};
 use tls_kit::{ApplicationCredential, JAVA_STORE_PASSWORD};
 
-use super::{ApplicationHost, Member, ports, store_ca};
+use super::{ApplicationSupport, Member, ports, store_ca};
 use crate::engine::flink::conf::Setting;
 
 const PLUGIN: &str = "high-availability.metastore.";
@@ -67,7 +67,7 @@ const FIXED: [(&str, &str); 13] = [
 
 /// Returns the settings besides those of [`security`].
 pub(super) fn merged(
-    node: &ApplicationHost,
+    node: &ApplicationSupport,
     member: &Member,
     job: &Job,
     stated: Vec<Setting>,
@@ -182,7 +182,7 @@ type File = (PathBuf, Vec<u8>);
 
 /// Returns the settings for the store and for Flink's own ports, and the files in `directory` that they name.
 pub(super) fn security(
-    node: &ApplicationHost,
+    node: &ApplicationSupport,
     credential: Option<ApplicationCredential>,
     directory: &Path,
 ) -> Result<(Vec<Setting>, Vec<File>), String> {

@@ -11,7 +11,7 @@ use job_guard::tree::{JOB_MARK, kill_of_job_except};
 use records::JobId;
 use records::record::{Job, JobSpec, RunOptions};
 
-use super::{ApplicationHost, Member, settings};
+use super::{ApplicationSupport, Member, settings};
 use crate::engine::flink::conf::Setting;
 use crate::engine::flink::report_file::ReportFile;
 
@@ -40,7 +40,7 @@ pub(crate) struct Inputs {
 
 impl Inputs {
     pub(crate) fn of(
-        node: Option<&ApplicationHost>,
+        node: Option<&ApplicationSupport>,
         (id, job): (&JobId, &Job),
         attempt: u32,
         secrets: Secrets,

@@ -11,7 +11,7 @@ use std::{fs, io};
 use job_guard::spec::AttemptDir;
 use tokio::time::sleep;
 
-use super::ApplicationHost;
+use super::ApplicationSupport;
 use crate::blocking::blocking;
 
 /// The name of the copy in the attempt's launch directory.
@@ -19,7 +19,7 @@ pub(super) const COPY: &str = "store-ca.pem";
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Refreshes the copy of a running attempt, if it has one.
-pub(crate) async fn keep_current(node: Option<&ApplicationHost>, dir: AttemptDir) -> ! {
+pub(crate) async fn keep_current(node: Option<&ApplicationSupport>, dir: AttemptDir) -> ! {
     let Some(original) = node.and_then(|node| node.ca_file.as_ref()) else {
         std::future::pending::<!>().await;
     };

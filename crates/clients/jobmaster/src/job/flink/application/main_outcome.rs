@@ -18,7 +18,7 @@ use crate::engine::flink::application::log;
 use crate::engine::flink::application::main_report::{KnownJob, MainReport};
 use crate::engine::flink::main_end::JOB_LIMIT;
 use crate::engine::flink::script::{self, Status};
-use crate::engine::flink::submission::refused;
+use crate::engine::flink::submission::rejection_exit;
 use crate::job::false_start::{Main, release_if_node_is_broken};
 use crate::job::launch::not_started;
 use crate::job::outcome::Stage;
@@ -83,7 +83,7 @@ impl JobManager<'_> {
             }
             // A JobManager that main() is ending may no longer report the cause.
             (JobState::Failed, Some(MainReport::Exited(KnownJob::Failed(trace)))) if exit.text.is_empty() => {
-                *exit = refused(self.summary(&trace).await);
+                *exit = rejection_exit(self.summary(&trace).await);
             }
             _ => {}
         }
@@ -141,7 +141,7 @@ impl JobManager<'_> {
             .await
         {
             (Some(logged), _) => Some(logged),
-            (None, Some(trace)) => Some(refused(self.summary(&trace).await)),
+            (None, Some(trace)) => Some(rejection_exit(self.summary(&trace).await)),
             (None, None) => has_failed.then(script::incomplete),
         }
     }
@@ -152,7 +152,7 @@ impl JobManager<'_> {
 
     /// Decides what follows a JobManager that has exited by itself, after it ran its job for `ran`.
     pub(super) async fn exited(&mut self, exit: Option<ExitRecord>, ran: Duration) -> StopReason {
-        let node = &self.owner.host.options.name;
+        let node = &self.owner.node.options.name;
         let Some(exit) = exit.filter(is_programs_own) else {
             return StopReason::Released(why_lost(self.owner, &self.dir));
         };
@@ -163,7 +163,7 @@ impl JobManager<'_> {
         let dir = self.dir.clone();
         if self.job.has_unsettled_stop() && blocking(move || log::has_settled_stop(&dir)).await {
             return StopReason::failed(
-                failure(ExitClass::RecoveryRefused, "it has lost its JobManager while it was stopping"),
+                failure(ExitClass::RecoveryRejected, "it has lost its JobManager while it was stopping"),
                 true,
             );
         }
@@ -226,8 +226,8 @@ impl JobManager<'_> {
         self.has_finished |= has_finished;
         let dir = self.dir.clone();
         let cause = match job.trace() {
-            Some(trace) => refused(self.summary(trace).await).text,
-            None => refused(blocking(move || log::last_errors(&dir)).await).text,
+            Some(trace) => rejection_exit(self.summary(trace).await).text,
+            None => rejection_exit(blocking(move || log::last_errors(&dir)).await).text,
         };
         let (state, exit) = job.outcome(code, &cause);
         let has_run = state != JobState::Failed || has_finished || matches!(job, KnownJob::Failed(_));

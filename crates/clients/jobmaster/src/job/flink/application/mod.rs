@@ -100,7 +100,7 @@ pub(in crate::job) async fn start(
         Ok(started) => started,
         Err(halt) => return Outcome::new(halt, Stage::CannotStart),
     };
-    job.start_time_limit(owner.host.clock.now());
+    job.start_time_limit(owner.node.clock.now());
     let (epoch, started_at, is_created) = (owner.epoch, Instant::now(), job.is_created());
     let running = RunningAttempt { job, epoch, attempt, spec, started_at, is_created, is_left: false, holds };
     Box::pin(supervise(owner, starter, &flink, running)).await
@@ -163,19 +163,19 @@ async fn supervise(
         has_finished: false,
         reports_main: main_report::is_expected(spec) || script::is_sql(job),
     };
-    let host = &owner.host;
-    host.metrics.running.inc();
-    let store_ca = store_ca::keep_current(host.applications.as_deref(), attempt.dir().clone());
+    let node = &owner.node;
+    node.metrics.running.inc();
+    let store_ca = store_ca::keep_current(node.applications.as_deref(), attempt.dir().clone());
     let fence =
         Box::pin(maintain_owner(owner, job, (spec.attempt, attempt.permit()), *is_left, &mut starter.uses));
     let polls =
-        async { tokio::join!(flink_leader::follow(&*host.kv, &flink.cluster), flink.poll_jobs(None)) };
+        async { tokio::join!(flink_leader::follow(&*node.kv, &flink.cluster), flink.poll_jobs(None)) };
     let end = tokio::select! {
         end = job_manager.run(attempt, fence) => end,
         never = store_ca => match never {},
         ((), never) = polls => match never {},
     };
-    host.metrics.running.dec();
+    node.metrics.running.dec();
     let halt = match end {
         JobManagerEnd::Dead(reason) => {
             return Outcome { reason, stage: job_manager.stage, usage: attempt.usage };
@@ -312,8 +312,11 @@ impl<'a> JobManager<'a> {
                 _ => continue,
             }
             // A new JobManager may list an ended job later than its application.
-            let grace =
-                if self.is_created { self.owner.host.options.host.flink_forgotten_after } else { PERIOD * 3 };
+            let grace = if self.is_created {
+                self.owner.node.options.config.flink_forgotten_after
+            } else {
+                PERIOD * 3
+            };
             if ended_at.get_or_insert_with(Instant::now).elapsed() > grace {
                 let exit = self.main_failure().await.unwrap_or_else(|| {
                     failure(ExitClass::NoJob, "The application contains no execute() calls.")
@@ -400,7 +403,7 @@ impl<'a> JobManager<'a> {
             // The JobManager may close the connection first.
             let _ = flink.cluster.shut_down().await;
             tokio::select! {
-                _ = timeout(owner.host.options.host.cancel_grace, attempt.exited()) => {}
+                _ = timeout(owner.node.options.config.cancel_grace, attempt.exited()) => {}
                 () = until_cleaned_up(owner) => {}
             }
         }

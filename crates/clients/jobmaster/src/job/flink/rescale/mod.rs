@@ -174,7 +174,7 @@ impl Rescaler<'_> {
         if may_be_adaptive && self.rejected_at.is_none_or(|at| at.elapsed() >= UNSUPPORTED_FOR) {
             match cluster.parallelism_bounds(id).await {
                 Ok(found) => bounds = Some(found),
-                Err(ClusterError::Refused { .. }) if job.role() == JobRole::SessionJob => {
+                Err(ClusterError::Rejected { .. }) if job.role() == JobRole::SessionJob => {
                     self.rejected_at = Some(Instant::now())
                 }
                 Err(error) => return Err(error),

@@ -59,7 +59,7 @@ impl Rescaler<'_> {
         } else {
             self.awaited.take_if(|(awaited, _)| *awaited != granted);
             let (_, since) = self.awaited.get_or_insert((granted, Instant::now()));
-            if since.elapsed() < owner.host.options.host.flink_start_timeout {
+            if since.elapsed() < owner.node.options.config.flink_start_timeout {
                 return Ok(None);
             }
         }

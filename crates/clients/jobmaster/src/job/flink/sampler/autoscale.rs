@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn a_step_of_flinks_clocks_fills_no_window() {
-        let program = json!({ "unit": records::UnitId::new("p", "1").unwrap(), "op": "op" });
+        let program = json!({ "unit": records::PackageId::new("p", "1").unwrap(), "op": "op" });
         let job: Job = serde_json::from_value(json!({
             "trigger": "t", "state": "RUNNING", "admitted_at_ms": 0, "scaling": { "policy": { "max-parallelism": 8 } },
             "spec": { "name": "Main", "program": program, "jar_file": "a.jar", "parallelism": 2 },

@@ -53,7 +53,7 @@ pub(super) async fn sample(
     dir: Option<&AttemptDir>,
     measurements: &watch::Sender<Measurement>,
 ) -> ! {
-    let period = owner.host.options.host.flink_sample_interval;
+    let period = owner.node.options.config.flink_sample_interval;
     // A deployment can adopt the job of a run at any time.
     let job = loop {
         match owner.cached().filter(|job| job.membership().is_some()) {
@@ -69,7 +69,7 @@ pub(super) async fn sample(
     let (vertices, checkpoints) = (VertexReader::default(), CheckpointReader::new(job.clone()));
     let mut sampler =
         Sampler { owner, flink, dir, vertices, checkpoints, failures: FailureCounter::default() };
-    let (publisher, start) = (owner.host.samples.publisher(&owner.id), Instant::now());
+    let (publisher, start) = (owner.node.samples.publisher(&owner.id), Instant::now());
     let mut meter = Meter::default();
     let mut judge = Judge::new(&job, 0);
     let mut explained_at = start;
@@ -78,7 +78,7 @@ pub(super) async fn sample(
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        if owner.host.pipes.is_renewal_overdue() {
+        if owner.node.pipes.is_renewal_overdue() {
             judge.excuse_outage(start.elapsed().as_millis() as u64);
         }
         let job = owner.cached();

@@ -18,7 +18,7 @@ use crate::flink::fake::local;
 async fn start() -> (Orders, Cluster) {
     let Target { address, client, jar, .. } = Target::start().await;
     let cluster = common::Cluster::without_placement().await;
-    let orders = Orders::new(cluster, &jar, |options| options.host.flink_rest = vec![address]).await;
+    let orders = Orders::new(cluster, &jar, |options| options.config.flink_rest = vec![address]).await;
     (orders, client)
 }
 

@@ -13,7 +13,7 @@ use kv_types::Revision;
 
 use super::{Planned, Round, Scheduled, Scheduler};
 use crate::jobs::drive::{Driven, Step};
-use crate::jobs::placement::server::{Holding, Shape};
+use crate::jobs::placement::node::{Holding, Shape};
 use crate::jobs::store_cancel_request;
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, NodeKey};
 use crate::names::JobId;
@@ -108,10 +108,10 @@ impl Scheduler {
         let record = &job_manager.record;
         // The JobManager of a lost host has no node, even while its owner key waits for the end of its fence.
         let Some(node) = job_manager.node else {
-            let server = &self.fleet[own_node];
+            let live_node = &self.fleet[own_node];
             let can_take_over = record.standby_job(application).as_ref() == Some(id)
-                && server.suits(&Shape::of(record))
-                && !record.unfit.contains(&server.id);
+                && live_node.suits(&Shape::of(record))
+                && !record.unfit.contains(&live_node.id);
             return if can_take_over { Status::Successor } else { Status::Unusable };
         };
         if node == own_node {
@@ -125,14 +125,14 @@ impl Scheduler {
         if record.attempts.last().is_none_or(|last| last.epoch != epoch) {
             return Status::InTransition;
         }
-        let server = &self.fleet[node];
-        let is_stopping = || nodes::is_leaving(view, &server.id) == Ok(true);
+        let live_node = &self.fleet[node];
+        let is_stopping = || nodes::is_leaving(view, &live_node.id) == Ok(true);
         let is_drained = || {
-            nodes::is_draining(view, &server.id.node) == Ok(true)
+            nodes::is_draining(view, &live_node.id.node) == Ok(true)
                 && record.is_replaced_first()
                 && record.must_move(view, application, now)
         };
-        if server.is_closed && (is_stopping() || is_drained()) {
+        if live_node.is_closed && (is_stopping() || is_drained()) {
             Status::Awaited
         } else {
             Status::Spare { node, epoch }

@@ -61,7 +61,7 @@ impl Request {
         };
         let changes_processes = !matches!(self, Self::Restart { .. });
         match site.systemd {
-            Some(_) => find_units(site, cluster, survey, &mut intent)?,
+            Some(_) => find_packages(site, cluster, survey, &mut intent)?,
             None => find_listed(site, cluster, survey, &mut intent, changes_processes)?,
         }
         check_managed(site, cluster, survey, &intent)?;
@@ -99,7 +99,7 @@ impl Request {
 }
 
 /// Under systemd no list is complete, so the store adds what the cluster directory lacks.
-fn find_units(
+fn find_packages(
     site: &Site,
     cluster: &Cluster,
     survey: &mut Survey,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use etcd_api::pb::etcdserverpb as pb;
-use records::{Scope, UnitId, packages::packages};
+use records::{PackageId, Scope, packages::packages};
 
 use super::intent::Intent;
 use super::observe::Cluster;
@@ -72,35 +72,36 @@ pub(crate) async fn copy_packages(
     timeout: Duration,
     progress: &mut Progress,
 ) -> Result<(), Failure> {
-    let is_server =
+    let runs_jobs =
         |it: &&Process| cluster.nodes.get(&it.name).is_some_and(|node| node.runs_jobs && node.serves());
     let client = globals.client();
     for package in packages(&client.load(Scope::packages()).await?)? {
         let holders = package.holders();
-        let unit = UnitId::new(&package.name, &package.version)?;
+        let package_id = PackageId::new(&package.name, &package.version)?;
         let is_held = package.nodes.iter().any(|copy| copy.node == node);
         if is_held && package.status == "LOST" {
-            progress
-                .line(format!("warning: no live node has a copy of {unit}: see metactl icp status {unit}"));
+            progress.line(format!(
+                "warning: no live node has a copy of {package_id}: see metactl icp status {package_id}"
+            ));
         }
         if !is_held || holders.is_empty() || !["READY", "DEGRADED"].contains(&package.status) {
             continue;
         }
         let lacks = |process: &&Process| !holders.contains(&process.name);
-        let target = match intent.add.iter().filter(is_server).find(lacks) {
+        let target = match intent.add.iter().filter(runs_jobs).find(lacks) {
             Some(new) => new,
             None if !intent.wanted().all(|process| lacks(&process)) => continue,
-            None => intent.keep.iter().find(is_server).ok_or_else(|| {
+            None => intent.keep.iter().find(runs_jobs).ok_or_else(|| {
                 Failure::new(
                     CONFLICT,
                     format!(
-                        "{node} has the last copy of {unit}, and no other node can take it: add one first"
+                        "{node} has the last copy of {package_id}, and no other node can take it: add one first"
                     ),
                 )
             })?,
         };
-        progress.status(format!("  copying {unit} to {}", target.name));
-        if let Err(failure) = client.pull(&unit, &target.name, timeout).await {
+        progress.status(format!("  copying {package_id} to {}", target.name));
+        if let Err(failure) = client.pull(&package_id, &target.name, timeout).await {
             // A package that is removed meanwhile needs no copy.
             let left = packages(&client.load(Scope::packages()).await?)?;
             if left.iter().any(|it| it.op == package.op && ["READY", "DEGRADED"].contains(&it.status)) {

@@ -243,7 +243,7 @@ pub(crate) struct Survey {
     pub systemd: Option<String>,
     pub hosts: BTreeMap<String, Result<Host, String>>,
     /// The hosts that have let the user in, and still could not be read, as when sudo is refused.
-    pub refusing: BTreeSet<String>,
+    pub rejecting: BTreeSet<String>,
     addresses: BTreeMap<String, String>,
     is_lenient: bool,
 }
@@ -279,9 +279,9 @@ impl Survey {
                 None => Ok(host),
             });
             if host.is_err() && !output.is_disconnected {
-                self.refusing.insert(key.clone());
+                self.rejecting.insert(key.clone());
             } else {
-                self.refusing.remove(&key);
+                self.rejecting.remove(&key);
             }
             self.addresses.insert(key.clone(), address.unwrap_or_else(|_| key.clone()));
             self.hosts.insert(key, host);

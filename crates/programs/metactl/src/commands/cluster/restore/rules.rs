@@ -41,7 +41,7 @@ pub(crate) fn participants(
         if listed.iter().all(|process| same_host(&process.host) != *host) {
             return Err(Failure::usage(format!("--without {host}: the cluster directory has no such host")));
         }
-        if survey.host(host).is_some() || survey.refusing.contains(host) {
+        if survey.host(host).is_some() || survey.rejecting.contains(host) {
             return Err(Failure::new(
                 CONFLICT,
                 format!("{host} is up, and may run jobs: omit --without {host}"),
@@ -52,7 +52,7 @@ pub(crate) fn participants(
     let present: Vec<_> = listed.iter().filter(is_present).cloned().collect();
     if let Some((host, error)) = present.iter().find_map(|it| Some((&it.host, survey.error(&it.host)?))) {
         let error = one_line(error);
-        return Err(match survey.refusing.contains(&same_host(host)) {
+        return Err(match survey.rejecting.contains(&same_host(host)) {
             true => Failure::failed(error),
             false => Failure::unavailable(format!(
                 "{error}; if the host is off and stays off, pass --without {host}"
@@ -206,21 +206,21 @@ mod tests {
     #[test]
     fn a_host_is_left_out_only_if_it_is_down_and_declared_dead() {
         let listed = processes("replica-1@a replica-2@b replica-3@c jobmaster-1@c jobmaster-2@d");
-        let attempt = |down: &str, refusing: &str, without: &str| {
+        let attempt = |down: &str, rejecting: &str, without: &str| {
             let mut survey = Survey::default();
             for host in ["a", "b", "c", "d"] {
-                let is_read = !down.contains(host) && !refusing.contains(host);
+                let is_read = !down.contains(host) && !rejecting.contains(host);
                 survey
                     .hosts
                     .insert(host.to_owned(), is_read.then(Host::default).ok_or("no route".to_owned()));
             }
-            survey.refusing = refusing.split_whitespace().map(str::to_owned).collect();
+            survey.rejecting = rejecting.split_whitespace().map(str::to_owned).collect();
             let without: Vec<_> = without.split_whitespace().map(str::to_owned).collect();
             participants(&listed, &survey, &without).map(|found| found.len()).map_err(|it| it.to_string())
         };
         assert_eq!(attempt("", "", ""), Ok(5));
         assert_eq!(attempt("c", "", "C"), Ok(3));
-        for (down, refusing, without, error) in [
+        for (down, rejecting, without, error) in [
             ("c", "", "", "pass --without c"),
             ("", "", "c", "c is up"),
             ("", "c", "c", "c is up"),
@@ -228,7 +228,7 @@ mod tests {
             ("a b", "", "a b", "only 1 of 3 replicas"),
             ("c d", "", "c d", "no node can be reached"),
         ] {
-            let found = attempt(down, refusing, without).unwrap_err();
+            let found = attempt(down, rejecting, without).unwrap_err();
             assert!(found.contains(error), "{found}");
         }
         assert_eq!(attempt("", "c", ""), Err("no route".to_owned()));

@@ -49,7 +49,7 @@ impl Submission {
         let (mut submission, extra) = match (&report.job, &report.run, &report.token) {
             (Some(job), _, _) => (Self::of_job(&job.job), &job.job.extra),
             (None, Some(run), _) => {
-                let program = run.stated.has_jar().then(|| run.program.unit.to_string());
+                let program = run.stated.has_jar().then(|| run.program.id.to_string());
                 let packages = names(&run.class_path);
                 let (started_by, code) = (run.started_by().map(str::to_owned), run.code());
                 let of_request = Self::of_request(&run.stated, run, run.accepted_at_ms);
@@ -89,7 +89,7 @@ impl Submission {
             accepted_at: Some(Timestamp(job.admitted_at_ms)),
             options: RunOptions::default(),
             jar: spec.has_jar().then(|| spec.jar_file.clone()),
-            program: spec.jar_package().map(|package| package.unit.to_string()),
+            program: spec.jar_package().map(|package| package.id.to_string()),
             entry_class: spec.entry_class.clone(),
             packages: names(job.libraries()),
             code: job.code(),
@@ -184,7 +184,7 @@ impl Submission {
 }
 
 fn names(packages: &[PackageRef]) -> Vec<String> {
-    packages.iter().map(|package| package.unit.to_string()).collect()
+    packages.iter().map(|package| package.id.to_string()).collect()
 }
 
 fn restart_strategy(strategy: &RestartStrategy) -> String {

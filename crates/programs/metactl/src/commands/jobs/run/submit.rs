@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use records::{TriggerId, UnitId};
+use records::{PackageId, TriggerId};
 use rest_types::RunRequest;
 
 use super::{
@@ -137,7 +137,7 @@ impl Submit {
 /// Like [`file_of`], but rejects a package in place of the JAR.
 fn jar_file_of(text: &str) -> Result<Option<PathBuf>, Failure> {
     let file = file_of(text)?;
-    if file.is_none() && !text.ends_with(".jar") && text.parse::<UnitId>().is_ok() {
+    if file.is_none() && !text.ends_with(".jar") && text.parse::<PackageId>().is_ok() {
         return Err(Failure::usage(format!(
             "expected a JAR, found the package name {text}: to run one of its classes, pass -C {text} -c CLASS and omit the JAR"
         )));

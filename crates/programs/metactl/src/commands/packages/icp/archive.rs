@@ -226,7 +226,7 @@ mod tests {
         writer.finish().unwrap();
     }
 
-    fn refused(archive: &Path) -> String {
+    fn rejected(archive: &Path) -> String {
         let into = tempfile::tempdir().unwrap();
         let failure = unpack(archive, into.path()).unwrap_err();
         assert_eq!(failure.code, crate::exit::USAGE, "{failure}");
@@ -262,14 +262,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_as_listed_is_refused_by_name() {
+    fn what_is_not_as_listed_is_rejected_by_name() {
         let dir = tempfile::tempdir().unwrap();
         let (a, b) = (listed("a.jar", b"one", dir.path()), listed("../b.jar", b"two", dir.path()));
         let list = List::new("lib", "1.0", "d", content(vec![a.clone()]));
         let case = |name: &str, list: &List, entries: &[&ListedFile]| {
             let target = dir.path().join(name);
             write(&target, list, entries);
-            refused(&target)
+            rejected(&target)
         };
         assert!(case("cut", &list, &[]).contains("a.jar is missing"));
         assert!(case("twice", &list, &[&a, &a]).contains("is a duplicate"));
@@ -284,7 +284,7 @@ mod tests {
         assert!(case("newer", &newer, &[&a]).contains("format 3"));
         let no_tar = dir.path().join("no-tar");
         std::fs::write(&no_tar, "PK and more").unwrap();
-        refused(&no_tar);
-        refused(&dir.path().join("nosuch"));
+        rejected(&no_tar);
+        rejected(&dir.path().join("nosuch"));
     }
 }

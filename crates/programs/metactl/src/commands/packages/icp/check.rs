@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use futures_util::future::join_all;
-use records::UnitId;
+use records::PackageId;
 use rest_types::{Checked, FileRow};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
@@ -35,7 +35,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) struct Check {
     /// Package to verify.
     #[arg(value_name = "NAME:VERSION")]
-    unit: UnitId,
+    package: PackageId,
     /// Replace damaged copies and wait for the result. A copy that jobs use is replaced after they end.
     #[arg(long)]
     repair: bool,
@@ -57,11 +57,11 @@ impl Check {
     pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let (client, deadline) = (globals.client(), Instant::now() + self.timeout);
         let mut report = Report {
-            checked: client.check_package(&self.unit, self.repair, self.timeout).await?,
+            checked: client.check_package(&self.package, self.repair, self.timeout).await?,
             damage: None,
         };
         if self.await_repairs(client, &report.checked, deadline).await {
-            let mut checked = client.check_package(&self.unit, false, self.timeout).await?;
+            let mut checked = client.check_package(&self.package, false, self.timeout).await?;
             checked.repair = report.checked.repair;
             report = Report {
                 checked,
@@ -71,7 +71,7 @@ impl Check {
         let rows = &report.checked.rows;
         print(globals, &report, Some(rows))?;
         if rows.is_empty() {
-            eprintln!("no node holds {}: restore it with metactl icp create or import", self.unit);
+            eprintln!("no node holds {}: restore it with metactl icp create or import", self.package);
         }
         for (node, detail) in rows.iter().filter_map(|row| Some((&row.node, row.detail.as_ref()?))) {
             eprintln!("{node}: {}", show::plain(detail));
@@ -99,17 +99,17 @@ impl Check {
     }
 
     async fn await_repair(&self, client: Client<'_>, node: &str, deadline: Instant) -> Result<(), Failure> {
-        let (unit, mut is_announced) = (&self.unit, false);
+        let (package, mut is_announced) = (&self.package, false);
         loop {
             let left = deadline.saturating_duration_since(Instant::now()).max(POLL_INTERVAL);
-            let uses = client.uses(unit, node).await?;
+            let uses = client.uses(package, node).await?;
             // A pull returns when the copy is intact, and does not wait for the node's retry backoff.
-            if uses == 0 && client.try_repair(unit, node, left).await? {
+            if uses == 0 && client.try_repair(package, node, left).await? {
                 return Ok(());
             }
             if uses > 0 && !std::mem::replace(&mut is_announced, true) {
                 eprintln!(
-                    "{node}: waiting for {uses} jobs that use the damaged copy: metactl icp refs {unit}"
+                    "{node}: waiting for {uses} jobs that use the damaged copy: metactl icp refs {package}"
                 );
             }
             if Instant::now() >= deadline {

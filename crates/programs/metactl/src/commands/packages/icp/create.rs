@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use records::UnitId;
+use records::PackageId;
 
 use super::deploy::DeployOptions;
 use crate::{cli::Globals, client::packages::read_files, exit::CommandResult};
@@ -13,7 +13,7 @@ use crate::{cli::Globals, client::packages::read_files, exit::CommandResult};
 pub(crate) struct Create {
     /// Package to create.
     #[arg(value_name = "NAME:VERSION")]
-    unit: UnitId,
+    package: PackageId,
     /// Files and directories to include. A directory's content is added recursively, at the root of the package.
     #[arg(required = true)]
     paths: Vec<PathBuf>,
@@ -23,6 +23,6 @@ pub(crate) struct Create {
 
 impl Create {
     pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
-        self.options.run(globals, self.unit, read_files(&self.paths).await?).await
+        self.options.run(globals, self.package, read_files(&self.paths).await?).await
     }
 }

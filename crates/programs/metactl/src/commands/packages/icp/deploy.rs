@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use records::UnitId;
+use records::PackageId;
 
 use crate::{
     cli::{Globals, duration},
@@ -34,14 +34,21 @@ pub(crate) struct DeployOptions {
 
 impl DeployOptions {
     /// Deploys a package and prints its status.
-    pub(crate) async fn run(self, globals: &Globals, unit: UnitId, content: Content) -> CommandResult {
+    pub(crate) async fn run(self, globals: &Globals, package: PackageId, content: Content) -> CommandResult {
         let content = if self.ignore_modes { content.without_modes() } else { content };
         let files: Vec<_> = content.files.iter().map(|file| (&file.path, &file.blake3)).collect();
-        let request_id = Some(self.request_id.of(&(unit.to_string(), files)));
+        let request_id = Some(self.request_id.of(&(package.to_string(), files)));
         let Self { nodes, timeout, .. } = self;
-        let deployment =
-            Deployment { unit, content, nodes, timeout, waits: !self.no_wait, is_private: false, request_id };
+        let deployment = Deployment {
+            package,
+            content,
+            nodes,
+            timeout,
+            waits: !self.no_wait,
+            is_private: false,
+            request_id,
+        };
         let deployed = deployment.deploy(globals.client()).await?;
-        show::result(globals, &deployed, format!("{} {}", deployment.unit, deployed.status()))
+        show::result(globals, &deployed, format!("{} {}", deployment.package, deployed.status()))
     }
 }

@@ -7,7 +7,7 @@ use std::{
 
 use clap::Args;
 use records::{
-    UnitId,
+    PackageId,
     record::{Manifest, ManifestFile},
 };
 use serde_json::json;
@@ -36,7 +36,7 @@ Each file is verified against its hash. Exits 4 if the package is not READY, and
 pub(crate) struct Export {
     /// Package to export.
     #[arg(value_name = "NAME:VERSION")]
-    unit: UnitId,
+    package: PackageId,
     /// Archive to write. It must not exist.
     file: PathBuf,
     /// Timeout for the whole export.
@@ -47,18 +47,18 @@ pub(crate) struct Export {
 impl Export {
     pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let dispatchers = globals.client().dispatchers().await?;
-        let (digest, manifest) = globals.client().manifest(&self.unit).await?;
+        let (digest, manifest) = globals.client().manifest(&self.package).await?;
         let files = &manifest.files;
         let work = self.write(&dispatchers, &digest, &manifest);
         let timed_out = || Failure::unavailable(format!("the export timed out after {:?}", self.timeout));
         tokio::time::timeout(self.timeout, work).await.map_err(|_| timed_out())??;
         let bytes: u64 = files.iter().map(|file| file.size).sum();
-        let (UnitId { name, version }, count, file) =
-            (&self.unit, files.len(), self.file.display().to_string());
+        let (PackageId { name, version }, count, file) =
+            (&self.package, files.len(), self.file.display().to_string());
         let exported = json!({
             "name": name, "version": version, "digest": digest, "files": count, "bytes": bytes, "file": file,
         });
-        show::result(globals, &exported, format!("{}: {count} files, {bytes} bytes, in {file}", self.unit))
+        show::result(globals, &exported, format!("{}: {count} files, {bytes} bytes, in {file}", self.package))
     }
 
     async fn write(
@@ -71,12 +71,12 @@ impl Export {
         let at = spool.path().join("file");
         let listed: Vec<ListedFile> = manifest.files.iter().map(|file| listed(file, &at)).collect();
         let content = Content { files: listed.clone(), directories: manifest.directories() };
-        let list = List::new(&self.unit.name, &self.unit.version, digest, content);
+        let list = List::new(&self.package.name, &self.package.version, digest, content);
         let mut writer = Writer::begin(&self.file, &list)?;
         for file in &listed {
             let ListedFile { path, size, blake3: hash, .. } = file;
             dispatchers
-                .download(&PackageFile { unit: &self.unit, op: None, path, size: *size, hash }, &at)
+                .download(&PackageFile { package: &self.package, op: None, path, size: *size, hash }, &at)
                 .await?;
             writer.add(file)?;
         }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use records::UnitId;
+use records::PackageId;
 
 use super::{archive, deploy::DeployOptions};
 use crate::{
@@ -25,7 +25,7 @@ pub(crate) struct Import {
     file: PathBuf,
     /// Import under this name and version [default: those in the archive]
     #[arg(long = "as", value_name = "NAME:VERSION")]
-    unit: Option<UnitId>,
+    package: Option<PackageId>,
     #[command(flatten)]
     options: DeployOptions,
 }
@@ -34,9 +34,9 @@ impl Import {
     pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let spool = crate::private::temp_dir()?;
         let list = archive::unpack(&self.file, spool.path())?;
-        let unit = match self.unit {
-            Some(unit) => unit,
-            None => UnitId::new(&list.name, &list.version).map_err(|rejection| {
+        let package = match self.package {
+            Some(package) => package,
+            None => PackageId::new(&list.name, &list.version).map_err(|rejection| {
                 Failure::usage(format!(
                     "{}: {}; choose a name with --as",
                     self.file.display(),
@@ -44,6 +44,6 @@ impl Import {
                 ))
             })?,
         };
-        self.options.run(globals, unit, list.content).await
+        self.options.run(globals, package, list.content).await
     }
 }

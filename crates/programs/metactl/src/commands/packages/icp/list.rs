@@ -2,7 +2,7 @@
 
 use clap::Args;
 use records::packages::PackageHolder;
-use records::record::UnitOrigin;
+use records::record::PackageOrigin;
 
 use crate::commands::packages::selection::Selection;
 use crate::{
@@ -44,7 +44,7 @@ impl List {
             return Ok(Frame::Json(show::json(&self.selection.limited(&rows))));
         }
         let matched = rows.len();
-        rows.retain(|row| self.all || row.origin != UnitOrigin::Private);
+        rows.retain(|row| self.all || row.origin != PackageOrigin::Private);
         let table = self.selection.table(&COLUMNS, &rows, cells).optional(&["files", "origin", "bytes"]);
         Ok(Frame::Table(match matched - rows.len() {
             0 => table,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use records::{UnitId, names::check_node};
+use records::{PackageId, names::check_node};
 
 use crate::{
     cli::{Globals, duration},
@@ -23,7 +23,7 @@ Exits 3 if no node has a copy or on a timeout, 4 if the package is not READY, an
 pub(crate) struct Pull {
     /// Package to fetch.
     #[arg(value_name = "NAME:VERSION")]
-    unit: UnitId,
+    package: PackageId,
     /// Node that fetches the package.
     #[arg(long, value_parser = node_name)]
     node: String,
@@ -39,7 +39,7 @@ pub(crate) fn node_name(text: &str) -> Result<String, String> {
 
 impl Pull {
     pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
-        let pulled = globals.client().pull(&self.unit, &self.node, self.timeout).await?;
-        show::result(globals, &pulled, format!("{} {} on {}", self.unit, pulled.status, self.node))
+        let pulled = globals.client().pull(&self.package, &self.node, self.timeout).await?;
+        show::result(globals, &pulled, format!("{} {} on {}", self.package, pulled.status, self.node))
     }
 }

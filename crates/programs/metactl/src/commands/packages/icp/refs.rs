@@ -1,7 +1,7 @@
 //! Implements `metactl icp refs`: lists the references to a package. `icp remove` prints the same list.
 
 use clap::Args;
-use records::{UnitId, packages::Refs as PackageRefs};
+use records::{PackageId, packages::Refs as PackageRefs};
 
 use crate::{
     cli::Globals,
@@ -22,13 +22,13 @@ use (while an attempt runs) or copy (while a node stores it).";
 pub(crate) struct Refs {
     /// Package whose references to list.
     #[arg(value_name = "NAME:VERSION")]
-    unit: UnitId,
+    package: PackageId,
 }
 
 impl Refs {
     pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
-        let held = globals.client().refs(&self.unit).await?;
-        let held = held.ok_or_else(|| Failure::not_found(format!("there is no package {}", self.unit)))?;
+        let held = globals.client().refs(&self.package).await?;
+        let held = held.ok_or_else(|| Failure::not_found(format!("there is no package {}", self.package)))?;
         if globals.json() {
             show::json_line(&held)?;
         } else {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use records::UnitId;
+use records::PackageId;
 use rest_types::FileRow;
 
 use crate::{
@@ -18,7 +18,7 @@ use crate::{
 pub(crate) struct Register {
     /// Package to create.
     #[arg(value_name = "NAME:VERSION")]
-    unit: UnitId,
+    package: PackageId,
     /// Directory on each node to copy the files from [default: use the files in WORK-DIR/icp/NAME/VERSION in place]
     #[arg(long, value_name = "DIR")]
     from: Option<String>,
@@ -35,9 +35,9 @@ pub(crate) struct Register {
 
 impl Register {
     pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
-        let Self { unit, from, nodes, expect, timeout } = self;
+        let Self { package, from, nodes, expect, timeout } = self;
         let (failure, response) =
-            match (Registration { unit, from, nodes, expect, timeout }).send(globals.client()).await? {
+            match (Registration { package, from, nodes, expect, timeout }).send(globals.client()).await? {
                 Ok(registered) => return print(globals, &registered, Some(&registered.rows)),
                 Err((failure, None)) => return Err(failure),
                 Err((failure, Some(response))) => (failure, response),

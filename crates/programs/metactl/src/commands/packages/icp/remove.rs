@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use records::{UnitId, packages::Preview};
+use records::{PackageId, packages::Preview};
 use serde_json::json;
 
 use super::refs;
@@ -31,7 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) struct Remove {
     /// Package to remove.
     #[arg(value_name = "NAME:VERSION")]
-    unit: UnitId,
+    package: PackageId,
     /// Remove the package immediately, even if a schedule or a deployment holds it, and end the jobs that use it.
     #[arg(long)]
     force: bool,
@@ -51,16 +51,18 @@ impl Remove {
         if self.dry_run {
             return self.print_preview(globals).await;
         }
-        let removal = match globals.client().remove_package(&self.unit, self.force).await {
+        let removal = match globals.client().remove_package(&self.package, self.force).await {
             Ok(Some(removal)) => removal,
             Ok(None) => return self.print_absent(globals),
-            Err(failure) if failure.code == NOT_FOUND && globals.client().is_absent(&self.unit).await? => {
-                eprintln!("note: there is no package {}, so nothing was removed", self.unit);
+            Err(failure)
+                if failure.code == NOT_FOUND && globals.client().is_absent(&self.package).await? =>
+            {
+                eprintln!("note: there is no package {}, so nothing was removed", self.package);
                 return self.print_absent(globals);
             }
             Err(failure) => return self.rejected(globals, failure).await,
         };
-        show::result(globals, &removal, format!("{} {}", self.unit, word(&removal.status)))?;
+        show::result(globals, &removal, format!("{} {}", self.package, word(&removal.status)))?;
         self.print_holders(globals).await?;
         if self.wait {
             return self.wait_until_gone(globals, &removal.op).await;
@@ -69,12 +71,13 @@ impl Remove {
     }
 
     fn print_absent(&self, globals: &Globals) -> CommandResult {
-        let removed = json!({ "name": self.unit.name, "version": self.unit.version, "status": "ABSENT" });
-        show::result(globals, &removed, format!("{} ABSENT", self.unit))
+        let removed =
+            json!({ "name": self.package.name, "version": self.package.version, "status": "ABSENT" });
+        show::result(globals, &removed, format!("{} ABSENT", self.package))
     }
 
     async fn print_preview(&self, globals: &Globals) -> CommandResult {
-        let found = match globals.client().preview_removal(&self.unit, self.force).await {
+        let found = match globals.client().preview_removal(&self.package, self.force).await {
             Ok(found) => found,
             Err(failure) => return self.rejected(globals, failure).await,
         };
@@ -82,7 +85,7 @@ impl Remove {
             show::json_line(&found)?;
             return Ok(OK);
         }
-        for line in describe_preview(&self.unit, &found) {
+        for line in describe_preview(&self.package, &found) {
             show::line(line)?;
         }
         refs::print(&found.refs)?;
@@ -92,7 +95,7 @@ impl Remove {
     /// Returns `failure`. After a conflict, it first prints the references that block the removal.
     async fn rejected(&self, globals: &Globals, failure: Failure) -> CommandResult {
         if failure.code == CONFLICT
-            && let Some(held) = globals.client().refs(&self.unit).await?
+            && let Some(held) = globals.client().refs(&self.package).await?
         {
             if globals.json() {
                 show::json_line(&json!({ "refused": failure.to_string(), "refs": held }))?;
@@ -108,11 +111,11 @@ impl Remove {
         if globals.json() {
             return Ok(());
         }
-        let Some(held) = globals.client().refs(&self.unit).await? else { return Ok(()) };
+        let Some(held) = globals.client().refs(&self.package).await? else { return Ok(()) };
         refs::print(&held)?;
         let holders = held.holders();
         if !holders.is_empty() && !self.force {
-            eprintln!("{} will be removed when these have ended: {}", self.unit, holders.join(", "));
+            eprintln!("{} will be removed when these have ended: {}", self.package, holders.join(", "));
         }
         Ok(())
     }
@@ -120,12 +123,12 @@ impl Remove {
     async fn wait_until_gone(&self, globals: &Globals, op: &str) -> CommandResult {
         let start = std::time::Instant::now();
         // The package may be created again meanwhile, with another operation id.
-        while globals.client().package_record(&self.unit, op).await?.is_some() {
+        while globals.client().package_record(&self.package, op).await?.is_some() {
             if start.elapsed() >= self.timeout {
-                let unit = &self.unit;
+                let package = &self.package;
                 self.print_holders(globals).await?;
                 return Err(Failure::unavailable(format!(
-                    "timed out waiting for the removal of {unit}: check with metactl icp status {unit}"
+                    "timed out waiting for the removal of {package}: check with metactl icp status {package}"
                 )));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -134,12 +137,12 @@ impl Remove {
     }
 }
 
-fn describe_preview(unit: &UnitId, found: &Preview) -> Vec<String> {
+fn describe_preview(package: &PackageId, found: &Preview) -> Vec<String> {
     let (from, to) = (word(&found.from), word(&found.to));
     let mut lines = vec![if from == to {
-        format!("{unit} is already {from}")
+        format!("{package} is already {from}")
     } else {
-        format!("{unit} would go from {from} to {to}")
+        format!("{package} would go from {from} to {to}")
     }];
     let list = |what: &str, who: &[String]| (!who.is_empty()).then(|| format!("{what}: {}", who.join(", ")));
     lines.extend(list("it would wait for", &found.waits_for));

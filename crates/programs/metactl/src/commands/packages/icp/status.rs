@@ -3,8 +3,8 @@
 use std::str::FromStr;
 
 use clap::Args;
-use records::{Rejection, UnitId, names::check_name, packages::PackageHolder};
-use rest_types::Package;
+use records::{PackageId, Rejection, names::check_name, packages::PackageHolder};
+use rest_types::PackageDetails;
 use serde_json::json;
 
 use super::{node_status, pull::node_name};
@@ -40,7 +40,7 @@ pub(crate) enum PackageSelector {
     /// All versions of a name.
     Name(String),
     /// One package.
-    Unit(UnitId),
+    Package(PackageId),
 }
 
 impl FromStr for PackageSelector {
@@ -48,7 +48,7 @@ impl FromStr for PackageSelector {
 
     fn from_str(text: &str) -> Result<Self, Rejection> {
         if text.contains(':') {
-            return text.parse().map(Self::Unit);
+            return text.parse().map(Self::Package);
         }
         check_name(text).map(|()| Self::Name(text.to_owned()))
     }
@@ -59,7 +59,7 @@ impl PackageSelector {
     pub(crate) fn matches(&self, name: &str, version: &str) -> bool {
         match self {
             Self::Name(wanted) => wanted == name,
-            Self::Unit(unit) => unit.name == name && unit.version == version,
+            Self::Package(package) => package.name == name && package.version == version,
         }
     }
 }
@@ -68,7 +68,7 @@ impl std::fmt::Display for PackageSelector {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Name(name) => f.write_str(name),
-            Self::Unit(unit) => unit.fmt(f),
+            Self::Package(package) => package.fmt(f),
         }
     }
 }
@@ -77,7 +77,7 @@ impl Status {
     pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         match (self.selector, self.node) {
             (selector, Some(node)) => node_status::show(globals, selector.as_ref(), &node).await,
-            (Some(PackageSelector::Unit(unit)), None) => one(globals, &unit).await,
+            (Some(PackageSelector::Package(package)), None) => one(globals, &package).await,
             (Some(PackageSelector::Name(name)), None) => versions(globals, &name).await,
             // Unreachable: clap requires one of the two.
             (None, None) => Ok(OK),
@@ -116,8 +116,9 @@ async fn versions(globals: &Globals, name: &str) -> CommandResult {
     Ok(OK)
 }
 
-async fn one(globals: &Globals, id: &UnitId) -> CommandResult {
-    let Package { status: found, created_by: creator, team, .. } = globals.client().package(id).await?;
+async fn one(globals: &Globals, id: &PackageId) -> CommandResult {
+    let PackageDetails { status: found, created_by: creator, team, .. } =
+        globals.client().package(id).await?;
     if globals.json() {
         let mut object = json!(found);
         if let Some(team) = team {
@@ -166,7 +167,7 @@ mod tests {
         assert_eq!("lib".parse::<PackageSelector>().unwrap(), PackageSelector::Name("lib".into()));
         assert_eq!(
             "lib:1".parse::<PackageSelector>().unwrap(),
-            PackageSelector::Unit(UnitId::new("lib", "1").unwrap())
+            PackageSelector::Package(PackageId::new("lib", "1").unwrap())
         );
         for bad in ["", ":", "lib:", ":1", "lib:latest", "a:b:c", "con", "a/b"] {
             assert!(bad.parse::<PackageSelector>().is_err(), "{bad:?}");

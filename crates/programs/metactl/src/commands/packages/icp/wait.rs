@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use records::{UnitId, packages::NodeSelector};
+use records::{PackageId, packages::NodeSelector};
 use serde_json::json;
 
 use crate::{
@@ -26,7 +26,7 @@ and 5 if the package or a node is unknown.";
 pub(crate) struct Wait {
     /// Package to wait for.
     #[arg(value_name = "NAME:VERSION")]
-    unit: UnitId,
+    package: PackageId,
     /// Nodes that must have a copy: all, majority, or a comma-separated list of names.
     #[arg(long, default_value = "all")]
     nodes: NodeSelector,
@@ -37,9 +37,9 @@ pub(crate) struct Wait {
 
 impl Wait {
     pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
-        let on = globals.client().await_package(&self.unit, &self.nodes, self.timeout).await?;
-        let UnitId { name, version } = &self.unit;
+        let on = globals.client().await_package(&self.package, &self.nodes, self.timeout).await?;
+        let PackageId { name, version } = &self.package;
         let ready = json!({ "name": name, "version": version, "status": "READY", "nodes": on });
-        show::result(globals, &ready, format!("{} READY on {}", self.unit, on.join(",")))
+        show::result(globals, &ready, format!("{} READY on {}", self.package, on.join(",")))
     }
 }

@@ -1,7 +1,7 @@
 //! Lists etcd's flags and how each is handled, in the order of `etcd --help`.
 
 use super::{
-    Class::{self, Accepted, Honoured, Refused},
+    Class::{self, Accepted, Honoured, Rejected},
     Flag,
     ValueKind::{self, Ignored, Number, OneOf, Signed, Switch, Text, Time},
 };
@@ -13,7 +13,7 @@ const fn row(name: &'static str, kind: ValueKind, default: &'static str, class: 
 const IN_PROCESS_GATEWAY: Class =
     Accepted("the JSON gateway calls the services in-process and needs no certificate");
 const NO_DISCOVERY: Class =
-    Refused("the discovery service is not supported; use --initial-cluster or --discovery-srv");
+    Rejected("the discovery service is not supported; use --initial-cluster or --discovery-srv");
 const NO_DISCOVERY_TO_TUNE: Class = Accepted("the discovery service is not supported");
 const NO_TRACING: Class = Accepted("tracing is not supported");
 const NO_DATABASE_FILE: Class = Accepted("there is no bbolt database");
@@ -189,7 +189,7 @@ pub(crate) const FLAGS: &[Flag] = &[
         "--enable-distributed-tracing",
         Switch,
         "false",
-        Refused("tracing is not supported; request latencies are in /metrics"),
+        Rejected("tracing is not supported; request latencies are in /metrics"),
     ),
     row("--distributed-tracing-address", Text, "localhost:4317", NO_TRACING),
     row("--distributed-tracing-service-name", Text, "etcd", NO_TRACING),

@@ -21,7 +21,7 @@ use super::command::Command;
 use crate::blocking::blocking;
 use crate::config::NodeOptions;
 use crate::engine::flink::application::helper::{FlinkHelper, Task};
-use crate::engine::flink::application::{ApplicationHost, Kind, settings};
+use crate::engine::flink::application::{ApplicationSupport, Kind, settings};
 use crate::engine::flink::conf;
 use crate::engine::flink::submission::configuration;
 use crate::engine::launch::ANY_PEER_NAME;
@@ -45,9 +45,9 @@ pub(super) fn jvm_options(archive: &Path) -> [String; 3] {
 }
 
 /// Makes the archives that are missing, for as long as the node runs.
-pub(crate) async fn keep_archives(options: NodeOptions, node: Arc<ApplicationHost>) {
+pub(crate) async fn keep_archives(options: NodeOptions, node: Arc<ApplicationSupport>) {
     let mut tried: HashMap<PathBuf, Instant> = HashMap::new();
-    if !options.host.flink_direct_start {
+    if !options.config.flink_direct_start {
         return;
     }
     loop {
@@ -73,7 +73,7 @@ pub(crate) async fn keep_archives(options: NodeOptions, node: Arc<ApplicationHos
     }
 }
 
-async fn make(options: &NodeOptions, node: &ApplicationHost, cache: &Cache) -> Result<(), String> {
+async fn make(options: &NodeOptions, node: &ApplicationSupport, cache: &Cache) -> Result<(), String> {
     check(options, node, cache)?;
     // Any size gives the same JVM and class path.
     let size = BTreeMap::from([("taskmanager.memory.process.size".into(), "4g".into())]);
@@ -96,7 +96,7 @@ async fn make(options: &NodeOptions, node: &ApplicationHost, cache: &Cache) -> R
 }
 
 /// Returns why no archive can be made.
-fn check(options: &NodeOptions, node: &ApplicationHost, cache: &Cache) -> Result<(), String> {
+fn check(options: &NodeOptions, node: &ApplicationSupport, cache: &Cache) -> Result<(), String> {
     // Such as a version manager's script, behind which the JVM can change unnoticed.
     let java = conf::java(&configuration(&Kind::TaskManager.script(&cache.home)));
     if let Some(java) = java.filter(|java| java_paths(java).len() < 2) {
@@ -104,7 +104,7 @@ fn check(options: &NodeOptions, node: &ApplicationHost, cache: &Cache) -> Result
     }
     let disk = rustix::fs::statvfs(&node.work_dir).map_err(|error| error.to_string())?;
     let has_space =
-        disk.f_bavail.saturating_mul(disk.f_frsize) >= options.host.min_free.0.saturating_add(NEEDED_BYTES);
+        disk.f_bavail.saturating_mul(disk.f_frsize) >= options.config.min_free.0.saturating_add(NEEDED_BYTES);
     has_space.then_some(()).ok_or_else(|| "work-dir has too little free space".to_owned())
 }
 

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::inputs;
 use crate::config::NodeOptions;
 use crate::engine::flink::application::helper::{FlinkHelper, Task};
-use crate::engine::flink::application::{ApplicationHost, FOREGROUND, Kind};
+use crate::engine::flink::application::{ApplicationSupport, FOREGROUND, Kind};
 use crate::engine::flink::submission::CONFIGURATION;
 use crate::engine::process::find_program;
 use crate::sandbox::inherited_variables;
@@ -49,7 +49,7 @@ impl Command {
     /// Runs the script of a process that has the installation's settings and these.
     pub(crate) async fn record(
         options: &NodeOptions,
-        node: &ApplicationHost,
+        node: &ApplicationSupport,
         home: &Path,
         kind: Kind,
         size: &BTreeMap<String, String>,

@@ -124,7 +124,7 @@ pub(super) fn fingerprint(options: &NodeOptions, home: &Path) -> Result<String, 
         (path, path.canonicalize().ok(), found)
     }));
     let probed = PROBED_PATHS.map(|path| Path::new(path).exists());
-    let (host, sandbox) = (rustix::system::uname().nodename().to_owned(), &options.host.sandbox);
+    let (host, sandbox) = (rustix::system::uname().nodename().to_owned(), &options.config.sandbox);
     let user = options.sandbox.level.as_ref().map(|level| (&level.account.name, level.has_own_root));
     let text = format!("{:?}", (FORMAT, scripts, variables, files, probed, host, user, &sandbox.read_paths));
     Ok(blake3::hash(text.as_bytes()).to_hex()[..32].to_owned())

@@ -30,7 +30,7 @@ use records::record::Job;
 pub(crate) use self::archive::keep_archives;
 use self::command::Command;
 pub(super) use self::inputs::files_below;
-use super::{ApplicationHost, Kind, Member};
+use super::{ApplicationSupport, Kind, Member};
 use crate::blocking::blocking;
 use crate::config::NodeOptions;
 use crate::supervisor::identity::write_durably;
@@ -71,11 +71,11 @@ impl DirectStart {
 /// Returns how to start the process of a job directly, or `None` if the scripts must start it.
 pub(crate) async fn prepare(
     options: &NodeOptions,
-    node: &ApplicationHost,
+    node: &ApplicationSupport,
     id: &JobId,
     job: &Job,
 ) -> Option<DirectStart> {
-    if !options.host.flink_direct_start {
+    if !options.config.flink_direct_start {
         return None;
     }
     let found = async {
@@ -94,7 +94,7 @@ struct Cache {
 }
 
 impl Cache {
-    async fn of(options: &NodeOptions, node: &ApplicationHost, line: &str) -> Result<Self, String> {
+    async fn of(options: &NodeOptions, node: &ApplicationSupport, line: &str) -> Result<Self, String> {
         let home = node.installations.homes.get(line).ok_or("the node has no such installation")?.clone();
         let (options, lines) = (options.clone(), node.work_dir.join(CACHE).join(line));
         blocking(move || Ok(Self { dir: lines.join(inputs::fingerprint(&options, &home)?), home })).await
@@ -108,7 +108,7 @@ impl Cache {
     async fn command(
         &self,
         options: &NodeOptions,
-        node: &ApplicationHost,
+        node: &ApplicationSupport,
         kind: Kind,
         size: &BTreeMap<String, String>,
     ) -> Result<Command, String> {

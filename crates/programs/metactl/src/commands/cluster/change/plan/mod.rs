@@ -222,12 +222,12 @@ impl Planner<'_> {
             self.intent.add.iter().chain(self.intent.restarted()).map(|it| &it.host).collect();
         let unusable = needed.into_iter().find_map(|host| {
             let error = one_line(self.survey.error(host)?);
-            Some(match self.survey.refusing.contains(&same_host(host)) {
+            Some(match self.survey.rejecting.contains(&same_host(host)) {
                 true => error,
                 false => format!("a process would start on a host that is unavailable: {error}"),
             })
         });
-        unusable.or_else(|| self.refusing_host()).or_else(|| self.quorum_objection(steps))
+        unusable.or_else(|| self.rejecting_host()).or_else(|| self.quorum_objection(steps))
     }
 
     /// Describes a host or a process that is too old. A process may be older than the binary that its host has now.
@@ -242,10 +242,10 @@ impl Planner<'_> {
     }
 
     /// A leaving host that lets the user in is not dead, even if it cannot be read.
-    fn refusing_host(&self) -> Option<String> {
-        let is_refusing = |process: &&Process| self.survey.refusing.contains(&same_host(&process.host));
+    fn rejecting_host(&self) -> Option<String> {
+        let is_rejecting = |process: &&Process| self.survey.rejecting.contains(&same_host(&process.host));
         let Process { name, host, .. } =
-            self.intent.remove.iter().filter(is_refusing).find(|it| self.serves(it))?;
+            self.intent.remove.iter().filter(is_rejecting).find(|it| self.serves(it))?;
         let error = one_line(self.survey.error(host)?);
         Some(format!(
             "{name} serves, and could not be stopped: {error}; correct that, or stop the host's processes first"

@@ -313,7 +313,7 @@ fn a_reachable_host_with_an_error_is_not_reported_as_unavailable() {
     let (mut model, error) =
         (Model::new(THREE_HOSTS).restart(None), "the config of the jobmaster on b is invalid");
     model.survey.hosts.insert("b".to_owned(), Err(error.to_owned()));
-    model.survey.refusing.insert("b".to_owned());
+    model.survey.rejecting.insert("b".to_owned());
     assert_eq!(model.objection(), error);
 }
 
@@ -337,7 +337,7 @@ fn a_client_restarts_only_if_a_tolerated_failure_could_cut_it_off() {
 }
 
 #[test]
-fn an_upgrade_is_refused_while_a_host_or_a_process_is_too_old() {
+fn an_upgrade_is_rejected_while_a_host_or_a_process_is_too_old() {
     let upgrade = || Model::new(THREE_HOSTS).restart(Some("new"));
     let mut model = upgrade();
     model.host("b").binary = "metastored 0.6.0+0df8c452, 1000 bytes".to_owned();

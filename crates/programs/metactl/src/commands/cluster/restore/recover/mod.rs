@@ -159,7 +159,7 @@ impl Recover {
         survey: &Survey,
     ) -> Result<Vec<Process>, Failure> {
         for (old, _) in journal.moves.iter() {
-            if survey.host(old).is_some() || survey.refusing.contains(old) {
+            if survey.host(old).is_some() || survey.rejecting.contains(old) {
                 return Err(Failure::new(
                     CONFLICT,
                     format!("{old} is up, and may run jobs or have data: turn it off, or do not replace it"),
@@ -170,7 +170,7 @@ impl Recover {
             let is_left_out = self.without.iter().any(|without| same_host(without) == host);
             if let Some(error) = survey.error(&host)
                 && !is_left_out
-                && !survey.refusing.contains(&host)
+                && !survey.rejecting.contains(&host)
             {
                 return Err(Failure::unavailable(format!(
                     "{}; if the host is off and stays off, pass --replace {host}=NEW or --without {host}",

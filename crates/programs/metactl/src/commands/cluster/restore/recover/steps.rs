@@ -5,8 +5,8 @@ use std::path::Path;
 
 use futures_util::future::join_all;
 use records::Scope;
-use records::keys::{CopyKey, FrozenKey, UnitKey};
-use records::record::{CopyState, UnitState};
+use records::keys::{CopyKey, FrozenKey, PackageKey};
+use records::record::{CopyState, PackageState};
 
 use super::Recover;
 use super::journal::{Choice, Journal};
@@ -294,7 +294,8 @@ impl Recovery<'_> {
     pub(crate) async fn lost_packages(&self, journal: &Journal) -> Result<Vec<String>, Failure> {
         let endpoints = store::through(&self.administrator, &self.hosts().replicas()).endpoints;
         let globals = Globals { endpoints, ..self.administrator.clone() };
-        let view = globals.client().load(Scope::default().and_all::<UnitKey>().and_all::<CopyKey>()).await?;
+        let view =
+            globals.client().load(Scope::default().and_all::<PackageKey>().and_all::<CopyKey>()).await?;
         let has_survived = |node: &str| {
             self.installer
                 .processes
@@ -304,12 +305,12 @@ impl Recovery<'_> {
         let copies = view.all::<CopyKey>()?.into_iter();
         let held: BTreeSet<_> = copies
             .filter(|(key, copy)| copy.state == CopyState::Present && has_survived(&key.node))
-            .map(|(key, _)| key.unit)
+            .map(|(key, _)| key.package)
             .collect();
         let lost = view
-            .all::<UnitKey>()?
+            .all::<PackageKey>()?
             .into_iter()
-            .filter(|(key, unit)| unit.state == UnitState::Ready && !held.contains(&key.unit));
-        Ok(lost.map(|(key, _)| key.unit.to_string()).collect())
+            .filter(|(key, package)| package.state == PackageState::Ready && !held.contains(&key.package));
+        Ok(lost.map(|(key, _)| key.package.to_string()).collect())
     }
 }

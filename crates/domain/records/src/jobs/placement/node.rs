@@ -71,7 +71,7 @@ impl Holding {
 
 /// A live node.
 #[derive(Debug, Default)]
-pub(crate) struct Server {
+pub(crate) struct LiveNode {
     pub id: NodeRef,
     pub capacity: Resources,
     pub job_memory_bytes: Option<u64>,
@@ -94,7 +94,7 @@ pub(crate) struct Server {
     pub standbys: BTreeMap<JobId, Holding>,
 }
 
-impl Server {
+impl LiveNode {
     pub(crate) fn new(id: NodeRef, node: &Node, is_closed: bool) -> Self {
         Self {
             id,

@@ -20,7 +20,8 @@ pub enum Class {
     /// A package whose name differs only in case exists.
     NameCase,
     /// The package is not in a state in which a job may start on it.
-    UnitNotReady,
+    #[serde(rename = "UNIT_NOT_READY")]
+    PackageNotReady,
     /// The package was replaced or removed while its copies were being verified.
     ChangedDuringCheck,
     /// The same id was used for a different request.
@@ -37,7 +38,8 @@ pub enum Class {
     /// changes.
     NotYet,
     /// No live node.
-    NoServerNode,
+    #[serde(rename = "NO_SERVER_NODE")]
+    NoLiveNode,
     /// The store was restored from a snapshot, and no operator has unfrozen the cluster yet.
     Frozen,
     /// A record cannot be read by this binary.
@@ -56,14 +58,14 @@ impl Class {
             | Self::InProgress
             | Self::Removing
             | Self::NameCase
-            | Self::UnitNotReady
+            | Self::PackageNotReady
             | Self::ChangedDuringCheck
             | Self::Different
             | Self::Deleted
             | Self::JobIdInUse
             | Self::WrongState
             | Self::Fenced => 409,
-            Self::NotYet | Self::NoServerNode | Self::Frozen => 503,
+            Self::NotYet | Self::NoLiveNode | Self::Frozen => 503,
             Self::Unreadable | Self::Internal => 500,
         }
     }
@@ -77,7 +79,7 @@ impl Class {
             Self::InProgress => "IN_PROGRESS",
             Self::Removing => "REMOVING",
             Self::NameCase => "NAME_CASE",
-            Self::UnitNotReady => "UNIT_NOT_READY",
+            Self::PackageNotReady => "UNIT_NOT_READY",
             Self::ChangedDuringCheck => "CHANGED_DURING_CHECK",
             Self::Different => "DIFFERENT",
             Self::Deleted => "DELETED",
@@ -85,7 +87,7 @@ impl Class {
             Self::WrongState => "WRONG_STATE",
             Self::Fenced => "FENCED",
             Self::NotYet => "NOT_YET",
-            Self::NoServerNode => "NO_SERVER_NODE",
+            Self::NoLiveNode => "NO_SERVER_NODE",
             Self::Frozen => "FROZEN",
             Self::Unreadable => "UNREADABLE",
             Self::Internal => "INTERNAL",

@@ -11,7 +11,8 @@ use crate::record::fields::fields;
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, utoipa::ToSchema,
 )]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
-pub enum UnitState {
+#[schema(as = UnitState)]
+pub enum PackageState {
     /// The name and version are reserved, and nodes are fetching and verifying the files.
     Creating,
     /// Jobs may start on the package.
@@ -22,7 +23,7 @@ pub enum UnitState {
     Purging,
 }
 
-impl UnitState {
+impl PackageState {
     /// Returns the name used in responses.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -37,7 +38,7 @@ impl UnitState {
 /// How a package was created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum UnitOrigin {
+pub enum PackageOrigin {
     /// Uploaded with `metactl icp create`.
     Icp,
     /// Created with `metactl icp register` from files that were already on the nodes. A rollback leaves them in place.
@@ -63,14 +64,14 @@ pub enum Policy {
 
 /// A package in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Unit {
+pub struct Package {
     /// The id of the operation that created the package: 32 hex digits. The same name and version with another
     /// operation id is a different package.
     pub op: String,
     /// The stored state. DEGRADED and LOST are derived, and never stored.
-    pub state: UnitState,
+    pub state: PackageState,
     /// How the package was created.
-    pub origin: UnitOrigin,
+    pub origin: PackageOrigin,
     /// The node that coordinates the create operation.
     pub coordinator: NodeRef,
     /// Incremented by each takeover of the create operation, which fences the former coordinator.
@@ -114,7 +115,7 @@ pub struct Unit {
     pub extra: Extra,
 }
 
-fields!(Unit with Creator {
+fields!(Package with Creator {
     /// True if the manifest says which files are executable and which directories are empty, even if none is. False for
     /// a package from a source without that information: a multipart body, or an earlier release.
     "records_modes": bool => pub records_modes, pub(crate) set_records_modes;
