@@ -8,6 +8,7 @@ use crate::tools;
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("kv-types", &[]),
     ("reserved-keys", &["kv-types"]),
+    ("syntax", &[]),
     ("retry-policy", &[]),
     ("fair-queue", &[]),
     ("cluster-clock", &[]),
@@ -48,15 +49,16 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "connections",
             "retry-policy",
             "tls-kit",
+            "syntax",
         ],
     ),
     ("kv-client", &["cluster-clock", "kv-types", "etcd-api", "connections", "retry-policy", "tls-kit"]),
-    ("records", &["cluster-clock", "kv-types", "kv-client", "reserved-keys"]),
+    ("records", &["cluster-clock", "kv-types", "kv-client", "reserved-keys", "syntax"]),
     ("package-files", &["records", "connections", "retry-policy", "tls-kit"]),
     ("flink-api", &["connections", "retry-policy", "tls-kit"]),
-    ("s3-client", &["server-runtime"]),
+    ("s3-client", &["syntax"]),
     ("rest-types", &["cluster-clock", "kv-types", "records", "package-files", "server-runtime"]),
-    ("server-runtime", &["cluster-clock", "kv-types", "connections", "retry-policy", "tls-kit"]),
+    ("server-runtime", &["cluster-clock", "connections", "retry-policy", "tls-kit", "syntax"]),
     (
         "client-runtime",
         &[
@@ -89,6 +91,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "retry-policy",
             "s3-client",
             "tls-kit",
+            "syntax",
         ],
     ),
     (
@@ -108,6 +111,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "connections",
             "retry-policy",
             "tls-kit",
+            "syntax",
         ],
     ),
     (
@@ -124,6 +128,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "connections",
             "retry-policy",
             "tls-kit",
+            "syntax",
+            "cluster-clock",
         ],
     ),
     (
@@ -143,6 +149,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "retry-policy",
             "s3-client",
             "tls-kit",
+            "syntax",
         ],
     ),
     ("testkit", &["kv-types", "kv-client", "records", "tls-kit"]),

@@ -54,7 +54,7 @@ pub(crate) async fn binary_body(request: Request, limit: usize, what: &str) -> R
 }
 
 fn decode(bytes: &[u8], what: &str) -> Result<String, RestError> {
-    let text = server_runtime::text::decode(bytes);
+    let text = syntax::text::decode(bytes);
     text.map(Into::into).map_err(|error| bad_request(format!("{what}: {error}")))
 }
 

@@ -25,7 +25,7 @@ const DEFAULT_REGION: &str = "us-east-1";
 pub fn variables() -> BTreeMap<String, String> {
     let variables = std::env::vars_os().filter_map(|(name, value)| {
         let name = name.to_str()?.strip_prefix("AWS_")?.to_ascii_lowercase();
-        Some((name, server_runtime::text::trim(value.to_str()?).to_owned()))
+        Some((name, syntax::text::trim(value.to_str()?).to_owned()))
     });
     variables.filter(|(_, value)| !value.is_empty()).collect()
 }

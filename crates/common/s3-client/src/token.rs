@@ -46,8 +46,8 @@ impl TokenFile {
     /// No error quotes the content.
     fn read(&self) -> io::Result<String> {
         let invalid = |why: String| io::Error::other(format!("{} {}: {why}", self.variable, self.path));
-        let text = server_runtime::text::read(&self.path).map_err(|error| invalid(error.to_string()))?;
-        let token = server_runtime::text::trim(&text);
+        let text = syntax::text::read(&self.path).map_err(|error| invalid(error.to_string()))?;
+        let token = syntax::text::trim(&text);
         if token.is_empty() || !token.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic()) {
             return Err(invalid("expected a token on one line of ASCII characters".to_owned()));
         }

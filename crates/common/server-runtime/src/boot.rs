@@ -64,7 +64,7 @@ impl BootArgs {
 
 /// Reads the name of the config file like a path in the config.
 fn config_path(path: &Path) -> PathBuf {
-    let typed = path.to_str().filter(|_| !path.exists()).map(crate::text::unquote);
+    let typed = path.to_str().filter(|_| !path.exists()).map(syntax::text::unquote);
     typed.and_then(PathBuf::from_text).unwrap_or_else(|| path.to_owned())
 }
 

@@ -7,7 +7,6 @@
 compile_error!("Metastore needs Linux: on macOS or Windows, build and run it in a virtual machine");
 
 pub mod accounts;
-pub mod address;
 pub mod audit;
 pub mod boot;
 pub mod browser;
@@ -24,16 +23,13 @@ mod process;
 mod redact;
 pub mod rejected_body;
 pub mod rounds;
-pub mod seams;
 pub mod security;
 pub mod serve;
 pub mod service;
 pub mod shutdown;
 pub mod telemetry;
-pub mod text;
 mod tls_metrics;
 pub mod version;
-pub mod yaml;
 
 pub use boot::BootArgs;
 pub use config::{ByteSize, Config, ConfigError, Loaded, Row};
@@ -41,5 +37,4 @@ pub use form::{Form, FormError, Part};
 pub use metrics::{Metrics, Readiness, ops_routes};
 pub use net::BindError;
 pub use rounds::{LastResult, RoundReport, Rounds};
-pub use seams::{SystemClock, SystemRng};
 pub use shutdown::Shutdown;

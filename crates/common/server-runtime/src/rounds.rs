@@ -6,12 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_clock::now_ms;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use utoipa::ToSchema;
-
-use crate::seams::now_ms;
 
 /// Maximum length of a recorded error, in bytes. The text is only displayed.
 const ERROR_BYTES: usize = 1024;

@@ -27,5 +27,5 @@ pub mod session;
 pub mod settings;
 pub mod watch_cache;
 
+pub use cluster_clock::now_ms;
 pub use job_settings::CreatedBy;
-pub use server_runtime::seams::now_ms;

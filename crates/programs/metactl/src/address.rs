@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use etcd_api::socket_url::SocketUrl;
 use reqwest::Url;
-use server_runtime::{address, text};
+use syntax::{address, text};
 
 const HTTPS: &str = "https://";
 

@@ -10,7 +10,8 @@ use clap::ValueEnum;
 use etcd_api::socket_url::SocketUrl;
 use kv_client::etcd::Login;
 use reqwest::header::HeaderValue;
-use server_runtime::{config, text};
+use server_runtime::config;
+use syntax::text;
 
 use crate::{
     address::{is_tls, with_tls, without_scheme},
@@ -183,7 +184,7 @@ pub(crate) fn without_empty(mut endpoints: Vec<String>, flag: &str) -> Result<Ve
 
 /// Parses a duration flag, such as `500ms`, `1h30m` or `7d`, with the same syntax as config values.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let parsed = config::parse_duration(text::unquote(text));
+    let parsed = syntax::duration::parse(text::unquote(text));
     parsed
         .map(|value| value.min(MAX_DURATION))
         .map_err(|error| format!("\"{text}\" is not a valid duration: {error}"))

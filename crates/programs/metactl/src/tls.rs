@@ -12,7 +12,7 @@ use std::{
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use etcd_api::socket_url::SocketUrl;
 use rustix::fs::{MemfdFlags, memfd_create};
-use server_runtime::address::strip_https;
+use syntax::address::strip_https;
 use tls_kit::{ALPN_GRPC, Connector, Identity, Remedy, Role, Setting, Tls, TlsOptions};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 

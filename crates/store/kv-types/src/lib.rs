@@ -8,13 +8,11 @@ pub mod auth;
 pub mod codec;
 pub mod command;
 pub mod controls;
-pub mod duration;
 pub mod event;
 pub mod kv;
 pub mod limits;
 pub mod rejection;
 pub mod seams;
-pub mod size;
 pub mod txn;
 
 pub use alarm::{Alarm, AlarmKind};

@@ -10,12 +10,12 @@ use std::time::Duration;
 use consensus::{CheckpointOptions, HTTPS, InitialMember, JoinOptions, RaftOptions, Timing};
 use etcd_api::socket_url::SocketUrl;
 use kv_types::limits::{MAX_REQUEST_BYTES, MAX_TXN_OPS, MOST_REQUEST_BYTES, RequestLimits};
-use server_runtime::address::{self, AddressError};
 use server_runtime::config::ByteSize;
 use server_runtime::net::Listen;
 use server_runtime::security::SecurityOptions;
 use server_runtime::telemetry::LogConfig;
 use std::net::SocketAddr;
+use syntax::address::{self, AddressError};
 
 pub use self::connections::ConnectionOptions;
 pub(crate) use self::connections::Socket;
@@ -313,7 +313,7 @@ impl ReplicaOptions {
 /// Keeps a stored name that has the quotes or whitespace which the config loader removes.
 fn as_stored(configured: &str, stored: Option<String>) -> String {
     stored
-        .filter(|stored| server_runtime::text::unquote(stored) == configured)
+        .filter(|stored| syntax::text::unquote(stored) == configured)
         .unwrap_or_else(|| configured.to_owned())
 }
 

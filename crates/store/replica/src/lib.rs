@@ -35,6 +35,7 @@ mod metrics;
 mod node;
 pub mod restore;
 mod rpc;
+mod seams;
 mod security;
 mod server;
 mod tasks;
@@ -46,6 +47,7 @@ pub use auth::options::AuthOptions;
 pub use config::{ConnectionOptions, PortTlsOptions, ReplicaOptions, SnapshotFormat};
 pub use error::StartError;
 pub use node::Replica;
+pub use seams::{SystemClock, SystemRng};
 pub use server::ports::Ports;
 
 /// The version of etcd's API that a replica implements and reports. Clients parse it.

@@ -6,7 +6,7 @@ use flink_api::{RestError, Route, RunRequest, coerce, labels};
 use records::Rejection;
 use records::record::{Labels, RunOptions};
 use serde_json::Value;
-use server_runtime::config::parse_duration;
+use syntax::duration;
 
 use crate::error::bad_request;
 
@@ -84,7 +84,8 @@ fn read_options(options: &mut RunOptions, value_of: impl Fn(&str) -> Option<Valu
     };
     options.memory = parse("memory", text("memory")?, str::parse)?;
     options.cpus = parse("cpus", text("cpus")?, str::parse)?;
-    options.time_limit = parse("timeLimit", text("timeLimit")?, |text| parse_duration(text).map(Into::into))?;
+    options.time_limit =
+        parse("timeLimit", text("timeLimit")?, |text| duration::parse(text).map(Into::into))?;
     options.priority = parse("priority", text("priority")?, |text| {
         text.parse().or(Err("expected a whole number from 1 to 100"))
     })?;

@@ -6,7 +6,8 @@ use client_runtime::body::{Spool, SpooledFile, form_error};
 use flink_api::jar::Script;
 use flink_api::{RestError, upload};
 use http::StatusCode;
-use server_runtime::{Part, text};
+use server_runtime::Part;
+use syntax::text;
 
 use super::placeholders;
 use super::script_settings::SetStatements;

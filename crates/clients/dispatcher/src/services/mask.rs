@@ -4,7 +4,7 @@ use flink_api::mask::Mask;
 use kv_client::Stored;
 use records::record::Job;
 use records::{JobId, View, secrets};
-use server_runtime::text;
+use syntax::text;
 
 use crate::state::AppState;
 use crate::state::secret_keys::SecretKeys;

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use records::record::Encrypted;
 use records::secrets::{Cipher, original_name};
-use server_runtime::text;
+use syntax::text;
 use tls_kit::secrets::{self, KeyRing};
 
 /// A dispatcher's keys, or why it has none.

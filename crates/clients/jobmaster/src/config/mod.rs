@@ -17,8 +17,8 @@ use client_runtime::settings::published;
 use job_guard::logs::STREAM_LIMIT_BYTES;
 use job_guard::spec::{Isolation, Limits};
 use records::record::{Role, Settings};
-use server_runtime::address::host_port;
 use server_runtime::{ByteSize, ConfigError};
+use syntax::address::host_port;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::flink::{FlinkSettings, FlinkTlsOptions};

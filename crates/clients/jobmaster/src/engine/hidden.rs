@@ -6,7 +6,7 @@ use flink_api::mask::Mask;
 use job_guard::extras::Secrets;
 use records::record::Job;
 use serde::{Deserialize, Serialize};
-use server_runtime::text;
+use syntax::text;
 
 /// The variables that a JVM prints when it starts.
 const ECHOED_VARIABLES: [&str; 3] = ["JAVA_TOOL_OPTIONS", "JDK_JAVA_OPTIONS", "_JAVA_OPTIONS"];

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use job_guard::extras::Extras;
 use records::jobs::LaunchSettings;
 use records::record::{Cpus, Exit, ExitClass, Job, JobRole, secret_reference};
-use server_runtime::text;
+use syntax::text;
 
 use super::failure;
 use super::hidden::Hidden;

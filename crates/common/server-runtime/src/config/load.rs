@@ -2,10 +2,10 @@
 
 use std::{collections::BTreeMap, fmt, path::PathBuf};
 
+use syntax::text::{trim, unquote};
 use toml::{Value, de::DeTable};
 
 use super::{Config, ConfigError, ConfigValue, Row, rows_of};
-use crate::text::{trim, unquote};
 
 /// The inputs of [`load`].
 #[derive(Debug, Clone, Default)]
@@ -218,7 +218,7 @@ fn show(row: &Row, values: &Values) -> EffectiveValue {
 
 fn read_file(path: &PathBuf, rows: &[Row], values: &mut Values) -> Result<(), ConfigError> {
     let mut text =
-        crate::text::read(path).map_err(|source| ConfigError::Unreadable { path: path.clone(), source })?;
+        syntax::text::read(path).map_err(|source| ConfigError::Unreadable { path: path.clone(), source })?;
     if DeTable::parse(&text).is_err() {
         text = with_plain_layout(&text);
     }

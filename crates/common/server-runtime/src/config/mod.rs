@@ -12,7 +12,6 @@ mod render;
 mod value;
 
 pub use error::ConfigError;
-pub use kv_types::duration::parse as parse_duration;
 pub use load::{EffectiveValue, Loaded, Note, Source, Sources, Values, load};
 pub use path::expand_path;
 pub(crate) use path::warn_if_literal;

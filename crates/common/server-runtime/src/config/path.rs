@@ -33,7 +33,7 @@ pub fn expand_path(text: &str) -> Result<PathBuf, String> {
 
 /// Logs a warning if `value` names an existing path that would otherwise have been expanded, trimmed or unquoted.
 pub(crate) fn warn_if_literal(key: &str, value: &str) {
-    let looks_unexpanded = value.starts_with(['~', '$', '"', '\'']) || value != crate::text::trim(value);
+    let looks_unexpanded = value.starts_with(['~', '$', '"', '\'']) || value != syntax::text::trim(value);
     if looks_unexpanded && let Ok(path) = Path::new(value).canonicalize() {
         tracing::warn!(
             key,

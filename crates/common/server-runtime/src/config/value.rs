@@ -8,12 +8,11 @@ use std::{
     time::Duration,
 };
 
-use kv_types::duration::{self, DurationError};
-use kv_types::size;
+use syntax::duration::{self, DurationError};
+use syntax::text::{trim, unquote};
+use syntax::{address, size};
 
 use super::path::expand_path;
-use crate::address;
-use crate::text::{trim, unquote};
 
 /// A type of config value. `from_text` reads what an environment variable or `--set` gives, and TOML strings.
 pub trait ConfigValue: Sized {

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_clock::now_ms;
 use kv_client::Kv;
 use records::health::{FLINK_PROBE, WITNESS_PROBE};
 use records::keys::NodeKey;
 use records::nodes::failing;
 use records::{Scope, commit};
 use server_runtime::Rounds;
-use server_runtime::seams::now_ms;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 

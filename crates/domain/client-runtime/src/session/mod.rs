@@ -15,13 +15,13 @@ mod security_report;
 use std::ops::Deref;
 use std::time::Duration;
 
+use cluster_clock::now_ms;
 use kv_client::Kv;
 use kv_types::LeaseId;
 use records::keys::{NodeKey, NodeSeenKey};
 use records::nodes::{is_alive, mark_stopped};
 use records::record::NodeRef;
 use records::{Scope, View, commit};
-use server_runtime::seams::now_ms;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 

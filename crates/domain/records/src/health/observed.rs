@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_clock::Agreement;
-use kv_types::size;
+use syntax::size;
 
 use crate::record::Settings;
 

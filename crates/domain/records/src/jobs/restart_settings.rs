@@ -128,7 +128,7 @@ impl<'a> Settings<'a> {
 
     fn duration(&self, key: &str, least_ms: u64, default_ms: u64) -> Result<u64, Rejection> {
         let Some(text) = self.get(key) else { return Ok(default_ms) };
-        let as_config_value = || u64::try_from(kv_types::duration::parse(text).ok()?.as_millis()).ok();
+        let as_config_value = || u64::try_from(syntax::duration::parse(text).ok()?.as_millis()).ok();
         let millis = duration_ms(text)
             .or_else(as_config_value)
             .filter(|millis| (least_ms..=MAX_DURATION_MS).contains(millis));

@@ -7,7 +7,7 @@ use std::{
 };
 
 use reqwest::header::HeaderValue;
-use server_runtime::text;
+use syntax::text;
 
 use crate::exit::Failure;
 

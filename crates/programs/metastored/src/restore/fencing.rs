@@ -3,6 +3,7 @@
 //! Such a cluster starts frozen, the leases of its nodes are revoked, and their jobs are evicted. A process that outlived
 //! the old cluster must therefore register again, and cannot do so until the cluster is unfrozen.
 
+use cluster_clock::now_ms;
 use kv_client::record::from_bytes;
 use kv_client::{TypedKey as _, to_bytes};
 use kv_types::{Command, DeleteRangeRequest, KeyRange, PutRequest};
@@ -13,7 +14,6 @@ use records::keys::{
 use records::record::{Frozen, JobOwner, Token};
 use replica::restore::Beginning;
 use serde_json::Value;
-use server_runtime::seams::now_ms;
 
 const PREFIXES: [&str; 4] = [NodeKey::PREFIX, PackageKey::PREFIX, RunKey::PREFIX, JobKey::PREFIX];
 

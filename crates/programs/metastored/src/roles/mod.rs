@@ -26,7 +26,8 @@ use server_runtime::BootArgs;
 use server_runtime::config::{Config, expand_path};
 use server_runtime::security::Security;
 use server_runtime::telemetry::LogConfig;
-use server_runtime::{ConfigError, Shutdown, address, service, shutdown::GRACE, text};
+use server_runtime::{ConfigError, Shutdown, service, shutdown::GRACE};
+use syntax::{address, text};
 
 server_runtime::config! {
     /// The store's endpoints and the credentials for it.

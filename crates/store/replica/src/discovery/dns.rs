@@ -7,11 +7,12 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use kv_types::seams::Rng as _;
-use server_runtime::SystemRng;
 use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE, header_buffer};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket, lookup_host};
+
+use crate::seams::SystemRng;
 
 const CONFIG_FILE: &str = "/etc/resolv.conf";
 const PORT: u16 = 53;

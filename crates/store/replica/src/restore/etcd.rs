@@ -7,7 +7,6 @@ use etcd_api::snapshot::Summary;
 use etcd_snapshot::{Checksum, Item, ReadError, Reader};
 use kv_types::seams::Rng as _;
 use kv_types::{Command, Revision};
-use server_runtime::SystemRng;
 use state_machine::{Builder, Core, ImportError};
 use thiserror::Error;
 
@@ -15,6 +14,7 @@ use super::oversized::{MAX_VERSION_BYTES, Oversized};
 use super::{Beginning, RestoreError, Restored, target, target_wal_dir};
 use crate::config::ReplicaOptions;
 use crate::error::StartError;
+use crate::seams::SystemRng;
 
 /// Where etcd's data is.
 #[derive(Debug, Clone, Copy)]

@@ -15,7 +15,6 @@ use consensus::{REVISION_BUMP, Restore, RestoreWalDir, Staging};
 use etcd_api::snapshot::{Reader, SnapshotError, Summary};
 use kv_types::auth::ROOT;
 use kv_types::{Command, Identity, LeaseId, RangeRequest, Revision};
-use server_runtime::SystemRng;
 use state_machine::Core;
 use thiserror::Error;
 
@@ -23,6 +22,7 @@ pub use self::etcd::{EtcdSource, EtcdState, LoadError};
 pub use self::salvage::Salvage;
 use crate::config::ReplicaOptions;
 use crate::error::StartError;
+use crate::seams::SystemRng;
 
 /// The default amount that a restore adds to the snapshot's revision, so that clients never see the revision decrease.
 pub const DEFAULT_BUMP: Revision = REVISION_BUMP;

@@ -10,7 +10,8 @@ use etcd_api::pb::etcdserverpb::lease_client::LeaseClient;
 use etcd_api::pb::etcdserverpb::maintenance_client::MaintenanceClient;
 use futures_util::future::BoxFuture;
 use replica::{Ports, Replica, ReplicaOptions};
-use server_runtime::{Shutdown, SystemClock, SystemRng};
+use replica::{SystemClock, SystemRng};
+use server_runtime::Shutdown;
 use tokio::sync::RwLock;
 use tokio::time::{Instant, sleep};
 

@@ -85,7 +85,7 @@ pub(crate) async fn prune_deployment(
 fn selection_of(parameters: SelectionParameters) -> Result<Selection, ApiError> {
     let min_age = match &parameters.older_than {
         None => DEFAULT_MIN_AGE,
-        Some(text) => kv_types::duration::parse(text).map_err(|_| {
+        Some(text) => syntax::duration::parse(text).map_err(|_| {
             bad_request(format!("older-than: expected a duration such as 0s, 30m or 7d, found {text:?}"))
         })?,
     };

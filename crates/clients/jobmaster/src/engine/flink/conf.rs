@@ -8,8 +8,8 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
-use server_runtime::text;
-use server_runtime::yaml::{Documents, Node, Pair};
+use syntax::text;
+use syntax::yaml::{Documents, Node, Pair};
 
 use crate::engine::process::find_program;
 

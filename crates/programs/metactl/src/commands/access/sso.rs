@@ -154,7 +154,7 @@ fn read_keys(file: &Path) -> Result<String, Failure> {
     if read.map_err(|error| Failure::of_file(file, error))? as u64 > MAX_BYTES {
         return Err(Failure::of_file(file, format_args!("a key set has at most {MAX_BYTES} bytes")));
     }
-    let text = server_runtime::text::decode(&bytes).map_err(|error| Failure::of_file(file, error))?;
+    let text = syntax::text::decode(&bytes).map_err(|error| Failure::of_file(file, error))?;
     let keys: serde_json::Value = serde_json::from_str(&text)
         .map_err(|error| Failure::of_file(file, format_args!("expected a JSON Web Key Set: {error}")))?;
     Ok(keys.to_string())

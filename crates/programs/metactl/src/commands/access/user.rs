@@ -151,8 +151,7 @@ fn first_line(mut input: impl BufRead) -> Result<String, Failure> {
     if bytes.contains(&0) || std::str::from_utf8(&bytes).is_err() {
         input.read_to_end(&mut bytes)?;
     }
-    let text =
-        server_runtime::text::decode(&bytes).map_err(|error| Failure::usage(format!("stdin: {error}")))?;
+    let text = syntax::text::decode(&bytes).map_err(|error| Failure::usage(format!("stdin: {error}")))?;
     Ok(text.lines().next().unwrap_or_default().trim_end_matches('\r').to_owned())
 }
 

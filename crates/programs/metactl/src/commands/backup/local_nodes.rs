@@ -84,7 +84,7 @@ fn print_config(role: &str, config: &Path) -> Option<String> {
 /// Finds the value in the line `KEY = VALUE  # SOURCE`.
 fn value<'a>(printed: &'a str, key: &str) -> Option<&'a str> {
     let rest = printed.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(" = "))?;
-    Some(server_runtime::text::unquote(rest.rsplit_once("  # ")?.0))
+    Some(syntax::text::unquote(rest.rsplit_once("  # ")?.0))
 }
 
 /// Makes a path absolute, and resolves the links in the part of it that exists.

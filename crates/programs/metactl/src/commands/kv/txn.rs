@@ -31,8 +31,7 @@ impl TxnCommand {
     pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let mut bytes = Vec::new();
         std::io::stdin().lock().read_to_end(&mut bytes)?;
-        let text = server_runtime::text::decode(&bytes)
-            .map_err(|error| Failure::usage(format!("stdin: {error}")))?;
+        let text = syntax::text::decode(&bytes).map_err(|error| Failure::usage(format!("stdin: {error}")))?;
         // Some editors end lines with CR alone.
         let text = if text.contains('\n') { text } else { text.replace('\r', "\n").into() };
         let txn = txn_text::parse(&text).map_err(Failure::usage)?;

@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use etcd_api::pb::etcdserverpb as pb;
 use serde_json::{Value, json};
-use server_runtime::address::{host_port, strip_https};
+use syntax::address::{host_port, strip_https};
 
 use crate::commands::cluster::setup::{Location, members};
 use crate::{

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use server_runtime::ConfigError;
-use server_runtime::yaml::{Documents, Node, Pair, ScanError};
+use syntax::yaml::{Documents, Node, Pair, ScanError};
 
 use super::flags::{Flag, ValueKind, find, nearest, value};
 use super::settings::{Settings, Source};
@@ -37,7 +37,7 @@ pub(crate) fn named(given: &Settings, variables: &[(String, String)]) -> Option<
 
 /// Adds the file's values to `settings`, and a note for each key that it ignores.
 pub(crate) fn read(path: &Path, settings: &mut Settings) -> Result<(), ConfigError> {
-    let text = server_runtime::text::read(path)
+    let text = syntax::text::read(path)
         .map_err(|source| ConfigError::Unreadable { path: path.to_owned(), source })?;
     let mut documents = Documents::new(&text);
     let first = documents.next_mapping().map_err(|error| yaml_error(path, &error))?;

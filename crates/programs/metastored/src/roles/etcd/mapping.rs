@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use replica::{ConnectionOptions, ReplicaOptions, SnapshotFormat};
 use server_runtime::ConfigError;
-use server_runtime::address::strip_https;
 use server_runtime::config::ByteSize;
 use server_runtime::telemetry::{LogConfig, LogFormat};
+use syntax::address::strip_https;
 
 use super::flags::{Class, FLAGS, value};
 use super::settings::Settings;

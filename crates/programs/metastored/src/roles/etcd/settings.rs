@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use server_runtime::ConfigError;
 use server_runtime::config::expand_path;
-use server_runtime::text::unquote;
+use syntax::text::unquote;
 
 use super::flags::{Class, Flag, ValueKind, find, value};
 

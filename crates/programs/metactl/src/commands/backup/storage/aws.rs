@@ -74,7 +74,7 @@ fn with_profile(mut settings: Settings, home: Option<PathBuf>) -> Result<Setting
     {
         let path = settings.get(variable).map(PathBuf::from).or_else(|| Some(home.as_ref()?.join(file)));
         let Some(path) = path else { continue };
-        match server_runtime::text::read(&path) {
+        match syntax::text::read(&path) {
             Ok(text) => profile.extend(section(&text, &name)),
             // A service may inherit a home directory that it cannot enter.
             Err(error) if error.kind() == io::ErrorKind::NotFound || !path.exists() => {}

@@ -25,7 +25,7 @@ fn entries(printed: &str) -> impl Iterator<Item = (&str, &str, &str)> {
 /// The value of `key`, without the quotes of a string. Empty if it is not set.
 pub(crate) fn value<'a>(printed: &'a str, key: &str) -> &'a str {
     let found = entries(printed).find(|entry| entry.0 == key);
-    found.map_or("", |(_, value, _)| server_runtime::text::unquote(value))
+    found.map_or("", |(_, value, _)| syntax::text::unquote(value))
 }
 
 /// The keys that `file` sets, with their values as TOML.

@@ -30,7 +30,7 @@ fn read_text(path: &Path) -> Result<String, Failure> {
         ))
     })?;
     // A comment may be in a legacy encoding.
-    let text = server_runtime::text::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes));
+    let text = syntax::text::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes));
     Ok(text.replace(['\u{FEFF}', '\0'], "").replace("\r\n", "\n").replace('\r', "\n"))
 }
 

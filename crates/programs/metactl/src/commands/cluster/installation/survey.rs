@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use cluster_clock::monotonic_ms;
-use server_runtime::address::host_port;
+use syntax::address::host_port;
 
 use super::{Home, address_of, config, in_parallel, lists::is_name, same_host};
 use crate::address::without_scheme;
@@ -218,7 +218,7 @@ pub(crate) fn version_in(printed: &str) -> &str {
 }
 
 fn decode_file(encoded: &str) -> Option<String> {
-    Some(server_runtime::text::decode(&BASE64_STANDARD.decode(encoded).ok()?).ok()?.into_owned())
+    Some(syntax::text::decode(&BASE64_STANDARD.decode(encoded).ok()?).ok()?.into_owned())
 }
 
 /// Parses `START-TIME PID BINARY ...`. Returns `None` if the process ended while it was read.

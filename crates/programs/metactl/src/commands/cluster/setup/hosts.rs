@@ -5,7 +5,7 @@ use std::fmt;
 use std::path::Path;
 
 use clap::Args;
-use server_runtime::{address, text};
+use syntax::{address, text};
 
 use super::state::{Kind, Process, State, User, UserRole};
 use crate::exit::Failure;

@@ -220,7 +220,7 @@ impl Issuer {
 
 /// Reads a file with keys for secrets. A missing one has no keys.
 pub(crate) fn read_keys(path: &Path) -> Result<KeyRing, Failure> {
-    match server_runtime::text::read(path) {
+    match syntax::text::read(path) {
         Ok(text) => KeyRing::parse(&text).map_err(|error| Failure::of_file(path, error)),
         Err(_) if path.try_exists().is_ok_and(|exists| !exists) => Ok(KeyRing::default()),
         Err(error) => Err(Failure::of_file(path, error)),

@@ -254,7 +254,7 @@ impl Site {
         for (_, value) in
             lines.filter(|(key, _)| ["data-dir", "wal-dir", "work-dir", "web.tmpdir"].contains(&key.trim()))
         {
-            directories.push(server_runtime::text::unquote(value).to_owned());
+            directories.push(syntax::text::unquote(value).to_owned());
         }
         if let Some(directory) = &self.directory {
             self.install_secrets(process, &members::secrets_on_host(directory, &process.name)?, &[])?;

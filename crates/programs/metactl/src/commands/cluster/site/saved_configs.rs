@@ -17,7 +17,7 @@ impl Site {
 
     pub(crate) fn saved_config(&self, process: &Process) -> Result<String, Failure> {
         let path = self.saved_config_path(process)?;
-        server_runtime::text::read(&path).map_err(|error| Failure::of_file(&path, error))
+        syntax::text::read(&path).map_err(|error| Failure::of_file(&path, error))
     }
 
     pub(crate) fn saved_settings(&self, process: &Process) -> Result<ConfigFile, Failure> {

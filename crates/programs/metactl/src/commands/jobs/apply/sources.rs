@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use records::record::{DeploymentPolicy, SchedulePolicy};
-use server_runtime::yaml::Pair;
+use syntax::yaml::Pair;
 
 use crate::commands::jobs::job_file::{JobFile, Settings, documents, local_inputs, read_text};
 use crate::exit::Failure;

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use clap::Args;
-use kv_types::duration;
 use records::deployments::check_name;
 use records::pruning::{StateRow, StateStatus};
 use rest_types::StateReport;
+use syntax::duration;
 
 use crate::{
     cli::Globals,

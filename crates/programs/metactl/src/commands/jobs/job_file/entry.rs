@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use flink_api::run_request::nearest;
-use server_runtime::yaml::{Node, Pair};
+use syntax::yaml::{Node, Pair};
 
 use super::flink_list;
 use crate::exit::Failure;
@@ -59,8 +59,8 @@ impl<'a> Entry<'a> {
 
     pub(crate) fn text(&self) -> Result<String, Failure> {
         match &*self.pair.value {
-            Node::Scalar(text) if !server_runtime::text::trim(text).is_empty() => {
-                Ok(server_runtime::text::trim(text).to_owned())
+            Node::Scalar(text) if !syntax::text::trim(text).is_empty() => {
+                Ok(syntax::text::trim(text).to_owned())
             }
             Node::Scalar(_) => Err(self.mismatch("a value", &Node::Null)),
             other => Err(self.mismatch("a single value", other)),

@@ -6,7 +6,7 @@
 use std::rc::Rc;
 
 use serde_json::Value;
-use server_runtime::yaml::Node;
+use syntax::yaml::Node;
 
 /// The most bytes of a list after its aliases are expanded.
 const MAX_BYTES: usize = 16 << 10;

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use records::Rejection;
 use records::record::ENV_PREFIX;
 use rest_types::RunRequest;
-use server_runtime::yaml::Pair;
+use syntax::yaml::Pair;
 
 pub(crate) use self::entry::Entry;
 pub(crate) use self::text::{documents, read_text};

@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::io::Read as _;
 use std::path::Path;
 
-use server_runtime::yaml::{Documents, Pair, ScanError};
+use syntax::yaml::{Documents, Pair, ScanError};
 
 use crate::exit::Failure;
 
@@ -22,7 +22,7 @@ pub(crate) fn read_text(path: &Path, kind: &str) -> Result<String, Failure> {
     if read.map_err(|error| invalid(&error))? > MAX_BYTES {
         return Err(invalid(&format_args!("a {kind}'s file has at most {MAX_BYTES} bytes")));
     }
-    Ok(server_runtime::text::decode(&bytes).map_err(|error| invalid(&error))?.into())
+    Ok(syntax::text::decode(&bytes).map_err(|error| invalid(&error))?.into())
 }
 
 /// Returns the keys of each document that has any.

@@ -1,14 +1,8 @@
-//! Reads the system's clocks and randomness, and implements the `Clock` and `Rng` traits of `kv-types` with them.
+//! Implements the `Clock` and `Rng` traits of `kv-types` with the system's clock and randomness.
 
 use std::time::{Duration, Instant};
 
 use kv_types::seams::{Clock, Rng};
-
-/// Returns the time on which the cluster's hosts agree, in milliseconds since the Unix epoch. Use it for dates only: it
-/// can step, so it must not drive a timeout or a lease.
-pub fn now_ms() -> u64 {
-    cluster_clock::now_ms()
-}
 
 /// The system's monotonic clock, measured from the creation of this value.
 #[derive(Debug, Clone)]

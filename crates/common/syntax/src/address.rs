@@ -65,7 +65,7 @@ pub fn strip_https(text: &str) -> Option<&str> {
 }
 
 /// Parses an address to listen on. `localhost` is 127.0.0.1, and `:PORT` is every IPv4 address.
-pub(crate) fn listen(text: &str) -> Result<SocketAddr, AddressError> {
+pub fn listen(text: &str) -> Result<SocketAddr, AddressError> {
     let (host, port) = split(text)?;
     let port = port.ok_or(AddressError::NoPort)?;
     match host.to_ascii_lowercase().as_str() {
@@ -76,7 +76,7 @@ pub(crate) fn listen(text: &str) -> Result<SocketAddr, AddressError> {
 }
 
 /// True if `text` starts with an IPv6 address in brackets.
-pub(crate) fn starts_with_ipv6(text: &str) -> bool {
+pub fn starts_with_ipv6(text: &str) -> bool {
     text.strip_prefix('[').and_then(|rest| rest.split_once(']')).is_some_and(|(host, _)| is_ipv6(host))
 }
 
