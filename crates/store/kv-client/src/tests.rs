@@ -157,7 +157,7 @@ async fn commit_applies_a_transaction_exactly_once_despite_lost_and_delayed_mess
         let faulty = Faulty::new(kv.clone(), script.iter().copied());
         let outcome = commit(&faulty, &create_if_absent("ours"), 1).await.unwrap();
         assert_eq!(outcome, Commit::Done(2), "{script:?}");
-        assert_eq!(faulty.arrive(), 0, "{script:?}: a delayed duplicate must fail its compare");
+        assert_eq!(faulty.arrive().await, 0, "{script:?}: a delayed duplicate must fail its compare");
         assert_eq!(kv.revision(), 2, "{script:?}");
     }
 }

@@ -19,11 +19,9 @@ mod node;
 mod node_process;
 #[path = "../../../../crates/clients/jobmaster/tests/node/crashes/points.rs"]
 mod points;
-mod summary;
-// `trap` pauses a node at a step. Its simulated crash is unused, because nodes die by SIGKILL here.
 #[path = "../../../../crates/clients/jobmaster/tests/node/common/requests.rs"]
 mod requests;
-#[allow(dead_code)]
+mod summary;
 #[path = "../../../../crates/clients/jobmaster/tests/node/crashes/trap.rs"]
 mod trap;
 mod world;

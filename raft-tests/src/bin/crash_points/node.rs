@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use jobmaster::{Node, NodeConfig, NodeOptions, SandboxConfig};
+use kv_client::testing::faulty::{Fault, Faulty};
 use kv_client::{EtcdKv, EtcdOptions};
 use server_runtime::security::SecurityOptions;
 use server_runtime::{ByteSize, Shutdown};
@@ -21,9 +22,9 @@ use testkit::rest::connector_of;
 use tokio::io::{AsyncBufReadExt, BufReader};
 
 use crate::points::Process::Leader;
-use crate::points::{Point, points};
+use crate::points::points;
 use crate::trap::When::After;
-use crate::trap::{Trap, TrapAction, TrapKv};
+use crate::trap::set_trap;
 
 /// Short, so that a dead node is detected soon.
 pub(crate) const LEASE_TTL: Duration = Duration::from_secs(3);
@@ -44,7 +45,7 @@ pub(crate) async fn run(arguments: &[String]) -> Result<()> {
     };
     let kv =
         EtcdKv::connect_with(endpoints.split(','), EtcdOptions::default(), connector_of(cert_dir, true))?;
-    let kv = Arc::new(TrapKv::new(Arc::new(kv)));
+    let kv = Arc::new(Faulty::new(kv, []));
     let options = NodeOptions {
         name: name.clone(),
         slots: 4,
@@ -69,7 +70,7 @@ pub(crate) async fn run(arguments: &[String]) -> Result<()> {
     let mut commands = BufReader::new(tokio::io::stdin()).lines();
     while let Some(line) = commands.next_line().await? {
         match line.split_once(' ') {
-            Some(("trap", index)) => set_trap(kv.clone(), index)?,
+            Some(("trap", index)) => arm(kv.clone(), index)?,
             None if line == "go" => kv.resume(),
             _ => bail!("unknown command {line:?}"),
         }
@@ -77,25 +78,22 @@ pub(crate) async fn run(arguments: &[String]) -> Result<()> {
     Ok(())
 }
 
-fn set_trap(kv: Arc<TrapKv>, index: &str) -> Result<()> {
+/// Sets the trap of a crash point. The node always pauses. If the store's leader is killed after the step's write, the
+/// node also loses the response.
+fn arm(kv: Arc<Faulty>, index: &str) -> Result<()> {
     let point = points().get(index.parse::<usize>()?).copied().context("no such point")?;
-    kv.set(trap_of(point));
+    let (_operation, _paused_node, step, when, victim, _expected_outcome) = point;
+    // `failed_calls: 0`: the trap need not fail any later call to imitate an election, because the leader really dies.
+    let fault = if victim == Leader && when == After {
+        Fault::LeaderDies { applied: true, failed_calls: 0 }
+    } else {
+        when.pause()
+    };
+    set_trap(&kv, step, fault);
     println!("armed");
     tokio::spawn(async move {
-        kv.triggered().await;
+        kv.paused().await;
         println!("sprung");
     });
     Ok(())
-}
-
-/// The node always pauses. If the store's leader is killed after the step's write, the node also loses the response.
-fn trap_of(point: Point) -> Trap {
-    let (_operation, _paused_node, step, when, victim, _expected_outcome) = point;
-    // `failed_calls: 0`: the trap need not fail any later call to imitate an election, because the leader really dies.
-    let action = if victim == Leader && when == After {
-        TrapAction::LoseResponse { failed_calls: 0 }
-    } else {
-        TrapAction::Pause
-    };
-    Trap { step, when, action }
 }

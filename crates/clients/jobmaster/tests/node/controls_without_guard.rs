@@ -12,18 +12,17 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use job_guard::control::Boottime;
 use job_guard::spec::{ATTEMPT_VERSION, AttemptDir, Isolation, Limits, Spec};
 use job_guard::tree::{JOB_MARK, MARK, children, descendants};
 use jobmaster::NodeOptions;
+use kv_client::testing::faulty::Faulty;
 use records::JobId;
 use records::record::{JobState, RestartStrategy};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::common::flaky::FlakyKv;
 use crate::common::{Cluster, TIMEOUT, TestNode, deploy_to, fake_java, fake_main, spec};
 
 const LEASE: Duration = Duration::from_secs(3);
@@ -195,7 +194,7 @@ impl Drop for Frozen {
 /// A job on node `a`, which can be partitioned from the store. Node `b` is available for the failover.
 struct Fixture {
     cluster: Cluster,
-    kv: Arc<FlakyKv>,
+    kv: Arc<Faulty>,
     a: TestNode,
     _b: TestNode,
     job: JobId,
@@ -205,7 +204,7 @@ impl Fixture {
     /// Starts a job whose entry class is `class`, and waits until its first attempt holds `lock`.
     async fn start(guard: Guard, lock: &Lock, class: &str) -> Self {
         let cluster = Cluster::new().await;
-        let kv = Arc::new(FlakyKv::new(cluster.kv.clone()));
+        let kv = cluster.faulty_store();
         let with_slots = |name: &str, slots| {
             let mut options = NodeOptions { slots, guard: guard.command(), ..cluster.options(name) };
             options.lease = LEASE;
@@ -237,7 +236,7 @@ impl Fixture {
     /// open but silent.
     async fn partition_until_failover(&self) {
         let lease = self.a.node.session().borrow().as_ref().unwrap().lease;
-        self.kv.is_down.store(true, Ordering::SeqCst);
+        self.kv.set_partitioned(true);
         // The in-memory store expires no lease by itself, so wait for the lease's duration and then revoke it.
         let expiry = Boottime::now().plus(LEASE);
         tokio::time::sleep(expiry.left()).await;
@@ -282,7 +281,7 @@ fn attempts_do_not_overlap_in_a_partition_that_lasts_three_leases() {
         let old_incarnation = sessions.borrow().as_ref().unwrap().me.incarnation;
         fixture.partition_until_failover().await;
         tokio::time::sleep(partitioned_at.plus(LEASE * 3).left()).await;
-        fixture.kv.is_down.store(false, Ordering::SeqCst);
+        fixture.kv.set_partitioned(false);
         if guard == Guard::Real {
             // A node registers again only after all of its attempts have ended, which never happens with the no-op guard.
             let registered =

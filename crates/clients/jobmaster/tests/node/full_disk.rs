@@ -5,12 +5,11 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::sync::Arc;
 
 use job_guard::logs::{self, LogWriter};
 use job_guard::spec::{AttemptDir, Cause};
 use jobmaster::NodeOptions;
-use kv_client::testing::faulty::{Fault, Faulty};
+use kv_client::testing::faulty::Fault;
 use kv_types::{Op, Txn};
 use records::keys::NodeKey;
 use records::record::JobState;
@@ -228,7 +227,7 @@ async fn files_of_a_job_that_filled_the_disk_are_evicted_before_its_exit_reaches
         return;
     }
     let cluster = Cluster::new().await;
-    let (options, store) = (cluster.options("a"), Arc::new(Faulty::new((*cluster.kv).clone(), [])));
+    let (options, store) = (cluster.options("a"), cluster.faulty_store());
     // The job writes 36 MiB, which leaves less than the fifth of the disk that the node keeps free.
     mount_tmpfs(&options.config.work_dir, "size=40m");
     let a = cluster.node_with_store(store.clone(), options).await;

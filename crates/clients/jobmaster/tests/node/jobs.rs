@@ -5,8 +5,6 @@
 //! submission.
 
 use std::process::{Command, Stdio};
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use job_guard::control::Boottime;
@@ -21,7 +19,6 @@ use records::testing::claim;
 use records::{Scope, commit};
 
 use crate::common;
-use crate::common::flaky::FlakyKv;
 use crate::common::requests::{node_record, register_record};
 use crate::common::{Cluster, NO_QUERY, TIMEOUT, deploy, deploy_to, fake_main, spec, until_guard_is_gone};
 
@@ -237,7 +234,7 @@ async fn a_node_that_loses_its_lease_kills_its_jobs_and_restartable_ones_fail_ov
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_partitioned_node_kills_its_job_before_the_lease_expires_and_restarts_it_later() {
     let cluster = Cluster::new().await;
-    let kv = Arc::new(FlakyKv::new(cluster.kv.clone()));
+    let kv = cluster.faulty_store();
     let mut options = cluster.options("a");
     options.lease = Duration::from_secs(3);
     options.config.keep_alive = Duration::from_millis(200);
@@ -247,7 +244,7 @@ async fn a_partitioned_node_kills_its_job_before_the_lease_expires_and_restarts_
     let job = cluster.admit(spec(&program, fake_main::RUNS_UNTIL_SIGTERM, &[])).await;
     cluster.until_running(&job).await;
     let partitioned_at = Boottime::now();
-    kv.is_down.store(true, Ordering::SeqCst);
+    kv.set_partitioned(true);
     let dir = a.first_attempt(&job);
     until_guard_is_gone(&dir).await;
     let exit = dir.read_exit().unwrap().expect("the guard has recorded the exit");
@@ -255,7 +252,7 @@ async fn a_partitioned_node_kills_its_job_before_the_lease_expires_and_restarts_
     // The job must be dead before the store can expire the lease and let another node start the job.
     let lease_expiry = partitioned_at.plus(Duration::from_secs(3));
     assert!(lease_expiry.left() > Duration::ZERO, "the job was killed too late");
-    kv.is_down.store(false, Ordering::SeqCst);
+    kv.set_partitioned(false);
     let restarted = cluster
         .until_job(&job, "the second attempt", |job| job.attempt == 2 && job.state == JobState::Running)
         .await;

@@ -6,17 +6,16 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use job_guard::spec::Cause;
 use jobmaster::NodeOptions;
+use kv_client::testing::faulty::Faulty;
 use records::jobs::{Cancel, cancel_by_force};
 use records::keys::{JobOwnerKey, NodeKey};
 use records::record::{JobState, OnLostStore};
 use records::{JobId, Scope, commit};
 
-use crate::common::flaky::FlakyKv;
 use crate::common::{Cluster, TIMEOUT, TestNode, deploy_to, fake_main, spec, until_guard_is_gone};
 
 /// A short lease, so that an outage outlasts it quickly.
@@ -32,7 +31,7 @@ fn options_with_slots(cluster: &Cluster, name: &str, slots: u32) -> NodeOptions 
 /// Two jobs on node `a`, which can be partitioned from the store. Node `b` is available for a failover.
 struct Fixture {
     cluster: Cluster,
-    kv: Arc<FlakyKv>,
+    kv: Arc<Faulty>,
     a: TestNode,
     _b: TestNode,
     /// The job with `OnLostStore::Keep`.
@@ -46,7 +45,7 @@ struct Fixture {
 impl Fixture {
     async fn start() -> Self {
         let cluster = Cluster::new().await;
-        let kv = Arc::new(FlakyKv::new(cluster.kv.clone()));
+        let kv = cluster.faulty_store();
         // The scheduler prefers `a`, which has more slots.
         let a = cluster.node_with_store(kv.clone(), options_with_slots(&cluster, "a", 8)).await;
         let b = cluster.node_with(options_with_slots(&cluster, "b", 2)).await;
@@ -83,15 +82,15 @@ impl Fixture {
     /// Partitions node `a`, waits until the guard of the ordinary job has exited, and then expires the node's lease.
     async fn partition(&self) {
         let lease = self.a.node.session().borrow().clone().expect("the node is registered").lease;
-        self.kv.ends_watches.store(true, Ordering::SeqCst);
-        self.kv.is_down.store(true, Ordering::SeqCst);
+        self.kv.end_watches_at_next_batch(true);
+        self.kv.set_partitioned(true);
         until_guard_is_gone(&self.a.first_attempt(&self.ordinary_job)).await;
         self.cluster.kv.revoke(lease);
     }
 
     fn reconnect(&self) {
-        self.kv.ends_watches.store(false, Ordering::SeqCst);
-        self.kv.is_down.store(false, Ordering::SeqCst);
+        self.kv.end_watches_at_next_batch(false);
+        self.kv.set_partitioned(false);
     }
 
     /// Waits until the current incarnation of node `a` owns the kept job.
@@ -160,7 +159,7 @@ async fn a_kept_job_survives_two_outages_and_finishes_in_its_first_attempt() {
 async fn a_kept_job_that_exits_during_an_outage_is_reported_afterwards() {
     let fixture = Fixture::start().await;
     // Cut the node off before the programs exit, so that it cannot report their exits.
-    fixture.kv.is_down.store(true, Ordering::SeqCst);
+    fixture.kv.set_partitioned(true);
     std::fs::write(&fixture.finish_file, "").unwrap();
     fixture.partition().await;
     fixture.until_kept_job_exits().await;

@@ -1,13 +1,10 @@
 //! Tests that a short outage of the store does not change the outcome of a job.
 
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use records::record::JobState;
 use testkit::eventually_true;
 
-use crate::common::flaky::FlakyKv;
 use crate::common::{Cluster, TIMEOUT, deploy_to, fake_main, spec};
 
 /// main() exits with 0 while every call to the store fails. The store returns before the lease expires, and the node
@@ -15,7 +12,7 @@ use crate::common::{Cluster, TIMEOUT, deploy_to, fake_main, spec};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_that_succeeds_during_a_store_outage_is_recorded_as_finished() {
     let cluster = Cluster::new().await;
-    let kv = Arc::new(FlakyKv::new(cluster.kv.clone()));
+    let kv = cluster.faulty_store();
     let mut options = cluster.options("a");
     // The lease must outlast the outage.
     options.lease = Duration::from_secs(30);
@@ -32,20 +29,17 @@ async fn a_job_that_succeeds_during_a_store_outage_is_recorded_as_finished() {
     cluster.cancel_drain("b").await;
 
     // Partition the node, and then let the program exit.
-    kv.ends_watches.store(true, Ordering::SeqCst);
-    kv.is_down.store(true, Ordering::SeqCst);
+    kv.end_watches_at_next_batch(true);
+    kv.set_partitioned(true);
     std::fs::write(&finish_file, "").unwrap();
     let dir = a.first_attempt(&job);
     eventually_true(TIMEOUT, "the guard records the exit", || dir.path().join("exit.json").exists()).await;
     // Let several more calls fail. The store still shows the job as running.
-    let before = kv.failed_calls.load(Ordering::SeqCst);
-    eventually_true(TIMEOUT, "three more calls fail", || {
-        kv.failed_calls.load(Ordering::SeqCst) >= before + 3
-    })
-    .await;
+    let before = kv.failed_calls();
+    eventually_true(TIMEOUT, "three more calls fail", || kv.failed_calls() >= before + 3).await;
     assert_eq!(cluster.job(&job).await.state, JobState::Running);
-    kv.ends_watches.store(false, Ordering::SeqCst);
-    kv.is_down.store(false, Ordering::SeqCst);
+    kv.end_watches_at_next_batch(false);
+    kv.set_partitioned(false);
     let (state, exit, record) = cluster.until_ended(&job).await;
     assert_eq!(state, JobState::Finished);
     assert_eq!(exit.code, Some(0));

@@ -2,8 +2,8 @@
 //! waits for running jobs unless it is forced.
 
 use std::os::unix::fs::MetadataExt;
-use std::sync::Arc;
 
+use kv_client::testing::faulty::Fault;
 use records::Scope;
 use records::keys::{CopyKey, PackageKey};
 use records::packages::dead_copy;
@@ -11,7 +11,7 @@ use records::record::{CopyState, JobState, PackageState};
 use serde_json::Value;
 use server_runtime::ByteSize;
 
-use crate::common::flaky::{FlakyKv, PackageFault};
+use crate::common::package_faults::{fail_package_writes_after, fail_writes_of_state};
 use crate::common::{Cluster, NO_QUERY, TIMEOUT, deploy, deploy_to, fake_main, package_id, spec};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -220,17 +220,17 @@ async fn a_restarted_node_deletes_removed_packages_and_keeps_unregistered_files(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_rolls_back_a_create_whose_reservation_got_no_response() {
     let cluster = Cluster::new().await;
-    let store = Arc::new(FlakyKv::new(cluster.kv.clone()));
+    let store = cluster.faulty_store();
     let a = cluster.node_with_store(store.clone(), cluster.options("a")).await;
     let app = package_id("app");
-    for package_fault in [PackageFault::ResponseLost, PackageFault::RequestDelayed] {
-        *store.package_fault.lock() = package_fault;
+    for fault in [Fault::AnswerLost, Fault::Late] {
+        fail_package_writes_after(&store, fault);
         let (status, body) = a.put(&app, "nodes=all", &[("d.jar", b"d")]).await;
-        assert!(status >= 500, "{package_fault:?}: {status} {body}");
-        *store.package_fault.lock() = PackageFault::Off;
-        if package_fault == PackageFault::RequestDelayed {
+        assert!(status >= 500, "{fault:?}: {status} {body}");
+        store.stop_failing_writes();
+        if fault == Fault::Late {
             // The reservation reaches the store only now, after the request has failed.
-            assert_eq!(store.apply_delayed(), 1);
+            assert_eq!(store.arrive().await, 1);
         }
         cluster.until_absent(&app).await;
     }
@@ -242,14 +242,14 @@ async fn a_node_rolls_back_a_create_whose_reservation_got_no_response() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failed_rollback_completes_when_the_store_accepts_writes_again() {
     let cluster = Cluster::new().await;
-    let store = Arc::new(FlakyKv::new(cluster.kv.clone()));
+    let store = cluster.faulty_store();
     let a = cluster.node_with_store(store.clone(), cluster.options("a")).await;
     let mut full = cluster.options("full");
     full.config.min_free = ByteSize(u64::MAX);
     let _full = cluster.node_with(full).await;
     let (app, key) = (package_id("app"), PackageKey::new(&package_id("app")));
     let files: [(&str, &[u8]); 1] = [("d.jar", b"d")];
-    *store.package_fault.lock() = PackageFault::FailRollback;
+    fail_writes_of_state(&store, "PURGING");
     let (status, body) = a.put(&app, "nodes=all", &files).await;
     assert_eq!(status, 507, "{body}");
     let left = cluster.view(Scope::package(&app)).await.get(&key).unwrap();
@@ -258,7 +258,7 @@ async fn a_failed_rollback_completes_when_the_store_accepts_writes_again() {
         Some(PackageState::Creating),
         "the injected fault did not block the rollback"
     );
-    *store.package_fault.lock() = PackageFault::Off;
+    store.stop_failing_writes();
     cluster.until_absent(&app).await;
 }
 

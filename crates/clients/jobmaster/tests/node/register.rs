@@ -8,9 +8,9 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use kv_client::TypedKey;
+use kv_client::testing::faulty::Faulty;
 use package_files::peer;
 use records::keys::{CopyKey, NodeKey, PackageKey, below};
 use records::packages::{coordinator_lost, dead_copy, ready, take_over};
@@ -19,7 +19,7 @@ use records::{Scope, View, commit};
 use serde_json::Value;
 use testkit::eventually_true;
 
-use crate::common::flaky::{FlakyKv, PackageFault};
+use crate::common::package_faults::fail_writes_of_state;
 use crate::common::{
     Cluster, FileSnapshot, NO_QUERY, TIMEOUT, TestNode, fake_main, package_id, snapshot_files, spec,
 };
@@ -258,8 +258,8 @@ async fn a_register_from_an_allowed_directory_copies_the_files_and_keeps_the_ori
 /// A register that has stalled in CREATING: both nodes have adopted their files, but coordinator `a` cannot write READY.
 struct StalledRegister {
     cluster: Cluster,
-    store_of_a: Arc<FlakyKv>,
-    store_of_b: Arc<FlakyKv>,
+    store_of_a: Arc<Faulty>,
+    store_of_b: Arc<Faulty>,
     a: TestNode,
     b: TestNode,
     /// The files of `a` and of `b` before the register.
@@ -268,14 +268,13 @@ struct StalledRegister {
 
 async fn stalled_register() -> StalledRegister {
     let cluster = Cluster::new().await;
-    let new_client = || Arc::new(FlakyKv::new(cluster.kv.clone()));
-    let (store_of_a, store_of_b) = (new_client(), new_client());
+    let (store_of_a, store_of_b) = (cluster.faulty_store(), cluster.faulty_store());
     let a = cluster.node_with_store(store_of_a.clone(), cluster.options("a")).await;
     let b = cluster.node_with_store(store_of_b.clone(), cluster.options("b")).await;
     write_files(&root(&a), &FILES);
     write_files(&root(&b), &FILES);
     let before = [snapshot_files(&root(&a)), snapshot_files(&root(&b))];
-    *store_of_a.package_fault.lock() = PackageFault::FailReady;
+    fail_writes_of_state(&store_of_a, "READY");
     // The long timeout keeps the coordinator from rolling the register back during the test.
     let url = a.url("/packages/app/1.0.0/register?timeout_ms=600000");
     tokio::spawn(async move { peer::client().post(url).send().await });
@@ -291,8 +290,8 @@ async fn stalled_register() -> StalledRegister {
 }
 
 /// Partitions the node and revokes its lease, so that it appears dead.
-async fn disconnect(cluster: &Cluster, store: &FlakyKv, node: &str) {
-    store.is_down.store(true, Ordering::SeqCst);
+async fn disconnect(cluster: &Cluster, store: &Faulty, node: &str) {
+    store.set_partitioned(true);
     let key = NodeKey { node: node.into() };
     let lease = cluster.view(Scope::nodes()).await.get(&key).unwrap().unwrap().lease;
     assert!(cluster.kv.revoke(lease));
@@ -311,8 +310,8 @@ async fn a_rollback_after_the_coordinators_death_restores_the_adopted_files() {
     assert_eq!(snapshot_files(&root(&b)), before[1]);
     // When node `a` reconnects, it finds no record of the register, and restores its files too.
     assert!(is_read_only(&root(&a)));
-    *store_of_a.package_fault.lock() = PackageFault::Off;
-    store_of_a.is_down.store(false, Ordering::SeqCst);
+    store_of_a.stop_failing_writes();
+    store_of_a.set_partitioned(false);
     eventually_true(TIMEOUT, "node a restores its files", || descriptors(&a).is_empty()).await;
     assert_untouched(&cluster, &[(&a, &before[0]), (&b, &before[1])]).await;
 }
@@ -328,12 +327,12 @@ async fn another_node_can_complete_a_register_after_the_coordinators_death() {
     let b_ref = NodeRef { node: "b".into(), incarnation: b_incarnation };
     // The test completes the register in the name of node `b`. Partition `b` meanwhile, or it would roll back an
     // operation that it does not know.
-    store_of_b.is_down.store(true, Ordering::SeqCst);
+    store_of_b.set_partitioned(true);
     let epoch = commit(&*cluster.kv, &scope, |view| take_over(view, &app, &op, &b_ref)).await.unwrap();
     commit(&*cluster.kv, &scope, |view| ready(view, &app, &op, epoch.result)).await.unwrap();
-    store_of_b.is_down.store(false, Ordering::SeqCst);
-    *store_of_a.package_fault.lock() = PackageFault::Off;
-    store_of_a.is_down.store(false, Ordering::SeqCst);
+    store_of_b.set_partitioned(false);
+    store_of_a.stop_failing_writes();
+    store_of_a.set_partitioned(false);
     // Both nodes see that the package is READY, and make the adoption permanent.
     for node in [&a, &b] {
         eventually_true(TIMEOUT, "the confirmation", || {
@@ -354,7 +353,7 @@ async fn a_forced_removal_during_a_register_restores_every_file() {
     let (status, body) = register(&b, NO_QUERY).await;
     assert_eq!((status, body["reason"].as_str()), (409, Some("IN_PROGRESS")), "{body}");
     cluster.force_remove(&app).await;
-    *store_of_a.package_fault.lock() = PackageFault::Off;
+    store_of_a.stop_failing_writes();
     assert_untouched(&cluster, &[(&a, &before[0]), (&b, &before[1])]).await;
 }
 
@@ -408,8 +407,8 @@ async fn a_node_releases_the_files_of_a_rolled_back_register_before_the_next_one
     commit(&*cluster.kv, &scope, |view| coordinator_lost(view, &app, &op)).await.unwrap();
     commit(&*cluster.kv, &scope, |view| dead_copy(view, &app, "a")).await.unwrap();
     cluster.until_absent(&app).await;
-    *store_of_a.package_fault.lock() = PackageFault::Off;
-    store_of_a.is_down.store(false, Ordering::SeqCst);
+    store_of_a.stop_failing_writes();
+    store_of_a.set_partitioned(false);
     cluster
         .until("node a to register again", Scope::nodes(), |view| {
             view.get(&NodeKey { node: "a".into() }).unwrap().map(|_| ())

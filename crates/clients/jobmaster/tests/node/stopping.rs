@@ -3,8 +3,6 @@
 //! A script stands in for `java`. The entry class (a constant of `fake_main`) selects what it does.
 
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use client_runtime::session::Registration;
@@ -19,7 +17,6 @@ use records::keys::{JobKey, NodeKey};
 use records::record::{Job, JobState, RestartStrategy};
 use records::{JobId, Scope};
 
-use crate::common::flaky::FlakyKv;
 use crate::common::{Cluster, TIMEOUT, TestNode, deploy, deploy_to, fake_main, spec, until_guard_is_gone};
 
 /// Starts node `a` with more slots than other nodes, so that the scheduler prefers it.
@@ -334,7 +331,7 @@ async fn a_cancelled_job_does_not_end_while_its_guard_is_starting() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_reconnects_does_not_take_back_a_job_that_failed_over() {
     let cluster = Cluster::new().await;
-    let kv = Arc::new(FlakyKv::new(cluster.kv.clone()));
+    let kv = cluster.faulty_store();
     let mut options = NodeOptions { slots: 8, lease: Duration::from_secs(3), ..cluster.options("a") };
     options.config.keep_alive = Duration::from_millis(200);
     options.config.lease_margin = Duration::from_millis(500);
@@ -344,7 +341,7 @@ async fn a_node_that_reconnects_does_not_take_back_a_job_that_failed_over() {
     let job = cluster.admit(spec(&program, fake_main::RUNS_UNTIL_SIGTERM, &[])).await;
     assert_eq!(cluster.until_running(&job).await.attempts[0].owner.node, "a");
     let session = a.node.session().borrow().clone().unwrap();
-    kv.is_down.store(true, Ordering::SeqCst);
+    kv.set_partitioned(true);
     let first = a.first_attempt(&job);
     until_guard_is_gone(&first).await;
     assert_eq!(exit_of(&first).cause, Cause::Deadline);
@@ -352,7 +349,7 @@ async fn a_node_that_reconnects_does_not_take_back_a_job_that_failed_over() {
     cluster.kv.revoke(session.lease);
     let second = until_second_attempt(&cluster, &job).await;
     assert_eq!(second.attempts[1].owner.node, "b");
-    kv.is_down.store(false, Ordering::SeqCst);
+    kv.set_partitioned(false);
     let mut sessions = a.node.session();
     let again = sessions.wait_for(|s| s.as_ref().is_some_and(|s| s.me.incarnation > session.me.incarnation));
     tokio::time::timeout(TIMEOUT, again).await.unwrap().unwrap();

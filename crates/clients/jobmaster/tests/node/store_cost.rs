@@ -1,12 +1,10 @@
 //! Tests how many transactions and leases a short job and the creation of a package need in the store.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
-use kv_client::testing::faulty::Faulty;
 use kv_client::{Kv as _, TypedKey as _, WatchRequest};
 use kv_types::{EventKind, KeyRange, Op, Txn};
 use records::keys::{JobKey, JobOwnerKey, ManifestKey, UseKey};
@@ -60,7 +58,7 @@ async fn jobs_start_in_one_transaction_and_share_a_retention_lease() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_cancelled_during_another_jobs_slow_claim_is_never_claimed() {
     let cluster = Cluster::new().await;
-    let store = Arc::new(Faulty::new((*cluster.kv).clone(), []));
+    let store = cluster.faulty_store();
     let node = cluster.node_with_store(store.clone(), cluster.options("a")).await;
     let program = deploy(&cluster, &node, "app").await;
     // A node claims a job by writing the job's owner key.
@@ -92,7 +90,7 @@ async fn a_job_cancelled_during_another_jobs_slow_claim_is_never_claimed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_creates_of_equal_content_write_their_manifest_once_each() {
     let cluster = Cluster::new().await;
-    let store = Arc::new(Faulty::new((*cluster.kv).clone(), []));
+    let store = cluster.faulty_store();
     let node = cluster.node_with_store(store.clone(), cluster.options("a")).await;
     // The first call starts the recording of requests.
     store.take_requests();

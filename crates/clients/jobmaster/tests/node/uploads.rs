@@ -3,9 +3,10 @@
 //! The node that receives the upload is the *coordinator*. An interrupted upload resumes at its last offset. If the
 //! coordinator dies, a node that has all files completes the create.
 
-use std::sync::Arc;
 use std::time::Duration;
 
+use kv_client::TypedKey;
+use kv_client::testing::faulty::Fault;
 use package_files::{Digest, FileEntry, Manifest, peer};
 use records::keys::{CopyKey, PackageKey, ReqKey};
 use records::ownership::Actor;
@@ -16,7 +17,6 @@ use serde_json::{Value, json};
 use server_runtime::ByteSize;
 use testkit::eventually_async;
 
-use crate::common::flaky::{FlakyKv, PackageFault};
 use crate::common::requests::{node_record, register_record};
 use crate::common::{Cluster, NO_QUERY, TIMEOUT, TestNode, package_id};
 
@@ -415,11 +415,11 @@ async fn agent_rounds(node: &TestNode) -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reservation_with_a_delayed_response_is_not_rolled_back() {
     let cluster = Cluster::new().await;
-    let store = Arc::new(FlakyKv::new(cluster.kv.clone()));
+    let store = cluster.faulty_store();
     let a = cluster.node_with_store(store.clone(), cluster.options("a")).await;
     let client = Client { node: &a, package: package_id("app") };
-    // The store commits the reservation, but its response is held until `release_response` is notified.
-    *store.package_fault.lock() = PackageFault::ResponseDelayed;
+    // The store commits the reservation, but its response is held until the call of `resume`.
+    store.fail_writes(PackageKey::PREFIX, Fault::PauseAfter, 1);
     let release_after_agent_rounds = async {
         let key = PackageKey::new(&client.package);
         let exists = |view: &records::View| view.get(&key).unwrap().map(|_| ());
@@ -437,7 +437,7 @@ async fn a_reservation_with_a_delayed_response_is_not_rolled_back() {
             Err("not yet".to_owned())
         })
         .await;
-        store.release_response.notify_one();
+        store.resume();
     };
     let ((status, begun), ()) =
         tokio::join!(client.begin("nodes=a", &[("a.jar", b"one")]), release_after_agent_rounds);

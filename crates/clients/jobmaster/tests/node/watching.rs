@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use kv_client::testing::faulty::Faulty;
 use kv_client::{Kv, TypedKey};
 use records::index::{IndexStatus, assigned_to};
 use records::keys::{CopyKey, IndexStatusKey, JobAssignedKey, JobCancelKey, JobKey, NodeDrainKey};
@@ -12,24 +13,23 @@ use records::record::{JobSpec, JobState, Placed, RestartStrategy};
 use records::{JobId, Scope, TxnBuilder, commit};
 use testkit::eventually_async;
 
-use crate::common::flaky::FlakyKv;
 use crate::common::{Cluster, TIMEOUT, TestNode, deploy, deploy_to, fake_main, package_id, spec};
 
 /// Starts node `a` behind a store wrapper that records the node's watches and the keys that it receives.
-async fn recorded_node(cluster: &Cluster) -> (Arc<FlakyKv>, TestNode) {
-    let kv = Arc::new(FlakyKv::new(cluster.kv.clone()));
+async fn recorded_node(cluster: &Cluster) -> (Arc<Faulty>, TestNode) {
+    let kv = cluster.faulty_store();
     (kv.clone(), cluster.node_with_store(kv, cluster.options("a")).await)
 }
 
 /// Returns the received keys that contain `part`.
-fn received(kv: &FlakyKv, part: &str) -> Vec<String> {
-    kv.received.lock().iter().filter(|key| key.contains(part)).cloned().collect()
+fn received(kv: &Faulty, part: &str) -> Vec<String> {
+    kv.received_keys().into_iter().filter(|key| key.contains(part)).collect()
 }
 
 /// Waits until the node has opened `times` watches that start at `first_key`.
-async fn until_watch_count(kv: &FlakyKv, first_key: &str, times: usize) {
+async fn until_watch_count(kv: &Faulty, first_key: &str, times: usize) {
     eventually_async(TIMEOUT, first_key, || async {
-        let count = kv.watched.lock().iter().filter(|key| *key == first_key).count();
+        let count = kv.watched_keys().iter().filter(|key| *key == first_key).count();
         if count >= times { Ok(()) } else { Err(format!("watched {count} times")) }
     })
     .await;
@@ -59,7 +59,7 @@ async fn a_node_receives_nothing_about_foreign_or_ended_jobs() {
     let (kv, a) = recorded_node(&cluster).await;
     let program = deploy_to(&cluster, &b, "app", "nodes=all").await;
     cluster.drain("a").await;
-    kv.received.lock().clear();
+    kv.clear_received_keys();
 
     // The drains steer one job to `b`, and then one to `a`. A job that may not restart stays on `b` when `b` is drained.
     let no_restart =
@@ -134,7 +134,7 @@ async fn a_node_receives_nothing_about_foreign_packages_and_copies() {
     let (kv, a) = recorded_node(&cluster).await;
     deploy_to(&cluster, &b, "shared", "nodes=all").await;
     cluster.drain("a").await;
-    kv.received.lock().clear();
+    kv.clear_received_keys();
 
     // A package is created, used by a job and removed, all without the drained node `a`.
     let foreign = deploy_to(&cluster, &b, "foreign", "nodes=b,c").await;

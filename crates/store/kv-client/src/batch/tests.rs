@@ -64,7 +64,7 @@ async fn each_member_of_a_lost_batch_is_committed_once() {
             "{fault:?}: {outcomes:?}"
         );
         // Deliver the delayed requests. They must not create the keys a second time.
-        faulty.arrive();
+        faulty.arrive().await;
         assert_eq!(Vec::from_iter(store.snapshot().iter().map(|kv| kv.version)), [1; 3], "{fault:?}");
     }
 }

@@ -5,7 +5,7 @@
 //! [`fake_main`] names those classes.
 
 pub(crate) mod fake_main;
-pub(crate) mod flaky;
+pub(crate) mod package_faults;
 pub(crate) mod requests;
 
 use std::collections::BTreeMap;
@@ -17,6 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use job_guard::spec::AttemptDir;
 use jobmaster::{Node, NodeConfig, NodeError, NodeOptions};
+use kv_client::testing::faulty::Faulty;
 use kv_client::{Kv, MemKv, Stored};
 use kv_types::PutRequest;
 use package_files::peer;
@@ -127,6 +128,11 @@ impl Cluster {
 
     pub(crate) async fn node_with(&self, options: NodeOptions) -> TestNode {
         self.node_with_store(self.kv.clone(), options).await
+    }
+
+    /// Returns a client of the store with fault injection, for [`Self::node_with_store`].
+    pub(crate) fn faulty_store(&self) -> Arc<Faulty> {
+        Arc::new(Faulty::new((*self.kv).clone(), []))
     }
 
     /// Starts a node that uses `kv` as its store client, and waits until the node has registered.

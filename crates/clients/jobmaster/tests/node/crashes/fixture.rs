@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jobmaster::Node;
+use kv_client::KvError;
+use kv_client::testing::faulty::Faulty;
 use package_files::transport::Transport;
 use records::keys::PackageKey;
 use records::packages::{coordinator_lost, dead_copy};
@@ -20,19 +22,21 @@ use super::points::Operation::{
     self, Create, CreateListed, OnDemand, Register, RegisterUnequal, Remove, RemoveByForce, RemovePinned,
 };
 use super::points::Process::{self, Coordinator, Leader, TargetNode};
-use super::trap::TrapKv;
 use crate::common::{Cluster, TestNode, fake_main, package_id, spec};
+
+/// The gRPC status code of the error that a dead node gets for every call.
+const NOT_FOUND: i32 = 5;
 
 /// A node with its own Tokio runtime. Shutting that runtime down kills the node without letting it clean up.
 pub(crate) struct KillableNode {
-    pub kv: Arc<TrapKv>,
+    pub kv: Arc<Faulty>,
     runtime: Option<Runtime>,
     pub node: TestNode,
 }
 
 impl KillableNode {
     pub(crate) async fn start(cluster: &Cluster, name: &str) -> Self {
-        let kv = Arc::new(TrapKv::new(cluster.kv.clone()));
+        let kv = cluster.faulty_store();
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let options = cluster.options(name);
         let (shutdown, work_dir) = (Shutdown::new(), options.config.work_dir.clone());
@@ -64,22 +68,25 @@ impl KillableNode {
     /// Kills the node, and revokes its lease as if the lease had expired.
     pub(crate) fn kill(&mut self, cluster: &Cluster) {
         let lease = self.node.node.session().borrow().as_ref().map(|session| session.lease);
-        self.kv.die();
-        if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
-        }
+        self.stop_tasks();
         if let Some(lease) = lease {
             cluster.kv.revoke(lease);
+        }
+    }
+
+    /// Shuts the runtime down, and fails all later calls so that the remaining tasks cannot write to the store.
+    fn stop_tasks(&mut self) {
+        self.kv
+            .fail_calls(KvError::Rejected { code: NOT_FOUND, message: "this node is dead".into() }, u32::MAX);
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
         }
     }
 }
 
 impl Drop for KillableNode {
     fn drop(&mut self) {
-        self.kv.die();
-        if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
-        }
+        self.stop_tasks();
     }
 }
 

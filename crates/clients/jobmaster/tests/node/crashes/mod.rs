@@ -16,6 +16,7 @@ mod trap;
 
 use futures_util::StreamExt;
 use futures_util::stream::iter;
+use kv_client::testing::faulty::Fault;
 use tokio::time::timeout;
 
 use checks::TIMEOUT;
@@ -25,21 +26,21 @@ use points::Outcome::{Either, Everywhere, Undone};
 use points::Point;
 use points::Process::{Coordinator, Leader, TargetNode};
 use trap::When::After;
-use trap::{Trap, TrapAction};
+use trap::set_trap;
 
 /// Starts the operation, waits until the node has paused at the point's step, and kills the victim. The leader's death
 /// is simulated: the node loses the response, and its next calls fail.
 async fn pause_and_kill(fixture: &mut Fixture, point: Point) -> Result<(), String> {
     let (operation, paused_node, step, when, victim, _) = point;
-    let action = if victim == Leader {
-        TrapAction::LoseResponse { failed_calls: FAILED_CALLS_PER_ELECTION }
+    let fault = if victim == Leader {
+        Fault::LeaderDies { applied: when == After, failed_calls: FAILED_CALLS_PER_ELECTION }
     } else {
-        TrapAction::Pause
+        when.pause()
     };
     let kv = fixture.node(paused_node).kv.clone();
-    kv.set(Trap { step, when, action });
+    set_trap(&kv, step, fault);
     fixture.start_operation(operation).await;
-    timeout(TIMEOUT, kv.triggered()).await.map_err(|_| format!("{point:?} was not reached"))?;
+    timeout(TIMEOUT, kv.paused()).await.map_err(|_| format!("{point:?} was not reached"))?;
     match victim {
         Coordinator => fixture.coordinator.kill(&fixture.cluster),
         TargetNode => fixture.target_node.kill(&fixture.cluster),
