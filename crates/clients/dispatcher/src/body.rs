@@ -4,7 +4,7 @@ use axum::extract::Request;
 use bytes::{Bytes, BytesMut};
 use client_runtime::body::{check_length, form_error};
 use flink_api::RestError;
-use flink_api::run_request::unknown_name;
+use flink_api::spelling::unknown_name;
 use http::StatusCode;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};

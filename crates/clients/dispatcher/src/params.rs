@@ -127,7 +127,7 @@ pub(crate) fn known_parameters(query: &Query, known: &[&str]) -> Result<Query, R
 fn unknown_parameter(name: &str, known: &[&str]) -> RestError {
     let hint = match known {
         [] => "this route takes no parameters".to_owned(),
-        _ => format!("did you mean \"{}\"?", flink_api::run_request::nearest(name, known)),
+        _ => format!("did you mean \"{}\"?", flink_api::spelling::nearest(name, known)),
     };
     bad_request(format!("unknown query parameter \"{name}\"; {hint}"))
 }

@@ -35,7 +35,7 @@ fn closing_quote(text: &str, quote: char) -> Option<usize> {
 }
 
 /// Splits a comma-separated list; there is no quoting.
-pub(crate) fn split_comma_list(text: &str) -> Vec<String> {
+pub fn split_comma_list(text: &str) -> Vec<String> {
     if text.is_empty() { Vec::new() } else { text.split(',').map(str::to_owned).collect() }
 }
 

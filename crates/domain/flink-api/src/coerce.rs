@@ -51,7 +51,7 @@ pub fn integer(value: &Value) -> Result<Option<i32>, Mismatch> {
 }
 
 /// Converts to a boolean. Also accepts `"true"` and `"false"` in their usual spellings, and integers (0 is false).
-pub(crate) fn boolean(value: &Value) -> Result<Option<bool>, Mismatch> {
+pub fn boolean(value: &Value) -> Result<Option<bool>, Mismatch> {
     match value {
         Value::Null => Ok(None),
         Value::Bool(flag) => Ok(Some(*flag)),

@@ -57,7 +57,7 @@ impl RestError {
     }
 
     /// Creates the 400 for a malformed body. `format` is Flink's class name for the expected body.
-    pub(crate) fn bad_format(format: &str) -> Self {
+    pub fn bad_format(format: &str) -> Self {
         Self::handler(StatusCode::BAD_REQUEST, format!("Request did not match expected format {format}."))
     }
 

@@ -7,7 +7,7 @@ pub fn parse(text: &str) -> Option<String> {
 }
 
 /// Returns Flink's error message for an invalid id.
-pub(crate) fn parse_failure(text: &str) -> String {
+pub fn parse_failure(text: &str) -> String {
     format!(
         "java.lang.IllegalArgumentException: Cannot parse JobID from \"{text}\". The expected format is \
          [0-9a-fA-F]{{32}}, e.g. fd72014d4c864993a2e5a9287b4a9c5d."

@@ -11,7 +11,7 @@ use serde_json::value::RawValue;
 const DEPTH: usize = 2;
 
 /// Parses `text`. Every number that is not a 64-bit integer becomes a string of its literal text.
-pub(crate) fn with_literal_numbers(text: &[u8]) -> serde_json::Result<Value> {
+pub fn with_literal_numbers(text: &[u8]) -> serde_json::Result<Value> {
     convert(serde_json::from_slice(text)?, DEPTH)
 }
 

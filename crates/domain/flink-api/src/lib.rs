@@ -1,4 +1,4 @@
-//! Implements Flink's REST contract as recorded from real clusters: request parsing, response bodies, error texts,
+//! Implements Flink's REST contract as recorded from real clusters: the syntax of requests, response bodies, error texts,
 //! paths and JAR files. Also contains a client of a Flink cluster.
 //!
 //! This crate does not depend on the store or its records. The dispatcher converts between the two. Hidden items
@@ -12,22 +12,20 @@ pub mod args;
 pub mod checkpoints;
 pub mod cluster;
 pub mod coerce;
+pub mod config_keys;
 pub mod error;
 pub mod exceptions;
 pub mod jar;
 pub mod job_id;
-mod json;
-pub mod labels;
+pub mod json;
 pub mod mask;
 pub mod path;
 pub mod query;
 pub mod respond;
 #[allow(missing_docs, reason = "the fields have the names of Flink's REST API")]
 pub mod responses;
-mod run_query;
-pub mod run_request;
+pub mod spelling;
 pub mod startable;
 pub mod upload;
 
 pub use error::RestError;
-pub use run_request::{RestoreMode, Route, RunRequest};

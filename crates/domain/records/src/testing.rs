@@ -1,5 +1,5 @@
-//! Gives tests on the store in memory the permissions that dispatchers and nodes have in a secured cluster, and
-//! claims jobs for simulated nodes.
+//! Gives tests on the store in memory the permissions that dispatchers and nodes have in a secured cluster, claims
+//! jobs for simulated nodes, and has an example of each option of a run.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -15,16 +15,28 @@ use kv_types::{
 };
 use reserved_keys::node_identity::{confine, is_foreign};
 use reserved_keys::profile::{DISPATCHER, NODE, Profile};
+use serde_json::{Value, json};
 
 use crate::jobs;
 use crate::keys::JobOwnerKey;
 use crate::names::JobId;
 use crate::plan::Plan;
-use crate::record::{Job, NodeRef, Resources};
+use crate::record::{Job, NodeRef, OptionDefinition, Resources, RunOptions};
 use crate::rejection::Rejection;
 use crate::view::View;
 
 const PERMISSION_DENIED: i32 = 7;
+
+/// Returns a valid value of the option, and the options that state only that value.
+pub fn option_example(option: &OptionDefinition) -> (Value, RunOptions) {
+    let examples = json!([{ "a": "b" }, ["a:1"], 2, true, "1GiB", "1m", "session", "1.20"]);
+    let try_example = |value: &Value| {
+        let options: RunOptions = serde_json::from_value(json!({ &option.name: value })).ok()?;
+        Some((value.clone(), options.validated().ok()?))
+    };
+    let found = examples.as_array().into_iter().flatten().find_map(try_example);
+    found.unwrap_or_else(|| panic!("no example is valid for {}: add one", option.name))
+}
 
 /// The holder of a certificate.
 #[derive(Debug, Clone, Default)]

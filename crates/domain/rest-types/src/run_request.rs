@@ -1,6 +1,7 @@
 //! Defines the request and the response of `POST /run-async`.
 //!
-//! A dispatcher parses the request with `flink-api`, which also accepts the other forms that Flink does.
+//! Clients serialize [`RunRequest`], and the OpenAPI document shows it. A dispatcher has its own parser, which also accepts the
+//! other forms that Flink does.
 
 use std::collections::BTreeMap;
 

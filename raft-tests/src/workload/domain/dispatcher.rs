@@ -16,7 +16,7 @@ use records::record::{
     Backoff, JobSpec, NodeRef, OnLostStore, PackageState, Phase, RestartStrategy, RunResult, StatedRequest,
     TokenEnd,
 };
-use records::runs::{self, Admission, Advance, Delete};
+use records::runs::{self, Admission, Advance, Delete, Submission};
 use records::{
     Class, Failure, JobId, PackageId, Rejection, Scope, TriggerId, View, commit as plan_and_commit,
 };
@@ -180,11 +180,8 @@ async fn try_post(session: &Session, rng: &mut WorkloadRng, request: &Post) -> R
         ..StatedRequest::default()
     };
     let view = load_view(session, Scope::run(&request.trigger)).await?;
-    let (options, actor) = (Default::default(), records::ownership::Actor::ANONYMOUS);
-    match runs::find_admitted(
-        &view,
-        runs::Lookup { trigger: &request.trigger, stated: &stated, options: &options, actor: &actor },
-    ) {
+    let submission = Submission::new(request.trigger.clone(), stated);
+    match runs::find_admitted(&view, &submission) {
         Ok(None) => {} // The trigger is new.
         Ok(Some(_)) => return Ok(RunResponse::Accepted),
         Err(rejection) => return from_rejection(rejection),
@@ -212,7 +209,7 @@ async fn try_post(session: &Session, rng: &mut WorkloadRng, request: &Post) -> R
         on_lost_store: if rng.one_in(2) { OnLostStore::Keep } else { OnLostStore::Kill },
     };
     let job = JobId::from_random(rng.bits());
-    let admit = Admission::new(request.trigger.clone(), stated, job, spec, session.me.clone(), session.lease);
+    let admit = Admission::new(submission, job, spec, session.me.clone(), session.lease);
     let scope = Scope::run(&request.trigger).and_job(&admit.job).and_nodes();
     let scope = scope.and_key(&PackageKey::new(&request.program));
     match plan_and_commit(&*session.kv, &scope, |view| runs::admit_run(view, &admit)).await {

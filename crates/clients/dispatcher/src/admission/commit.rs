@@ -1,15 +1,16 @@
-//! Commits the transaction that creates a run and its job.
+//! Step 5: commits the transaction that creates a run and its job.
 
 use client_runtime::now_ms;
 use kv_client::KvError;
 use records::keys::{NodeKey, PackageKey, encode_segment};
-use records::record::PackageRef;
-use records::runs::{Admission, Admitted, admit_run};
+use records::runs::{Admission, Admitted, ManagedRun, Submission, admit_run};
 use records::{Class, Failure, JobId, Scope};
 
-use super::candidate::Candidate;
-use super::program::Program;
+use super::choose_program::ChosenProgram;
+use super::limits::{acquire_permit, lock_quota};
+use super::preflight::Preflight;
 use super::settings::job_spec;
+use super::sharing::Submitter;
 use super::validate::Validated;
 use crate::error::{ApiError, of_failed_sole_write, unavailable};
 use crate::state::AppState;
@@ -17,19 +18,32 @@ use crate::state::AppState;
 /// How many times the commit is attempted while this dispatcher keeps losing its session.
 const SESSION_ATTEMPTS: usize = 3;
 
-/// Commits the run with this dispatcher as its owner. The transaction requires the dispatcher's session, which is its
-/// registration in the store under a lease. If the session ends, the commit is retried in the next one.
+/// Commits the run, unless it would exceed the submitter's quota of waiting runs or `run.queue.max`.
 pub(super) async fn commit_run(
     app: &AppState,
-    candidate: &Candidate,
+    submission: &Submission,
+    preflight: &Preflight,
     validated: &Validated,
-    program: Program,
-    class_path: Vec<PackageRef>,
+    chosen: &ChosenProgram,
 ) -> Result<Admitted, ApiError> {
-    let Candidate { trigger, stated, .. } = candidate;
-    let required_capabilities = validated.settings.requirements(&program);
-    let jar_name = program.file_name.clone();
-    let spec = job_spec(stated, program, class_path, validated.settings.clone());
+    let submitter = Submitter::new(&preflight.view, &submission.actor);
+    let _quota_lock = lock_quota(app, &submitter, &submission.actor).await?;
+    submitter.check_waiting(app).await?;
+    let _queue_permit = acquire_permit(app, submission, preflight).await?;
+    commit_in_session(app, submission, validated, chosen).await
+}
+
+/// Commits the run with this dispatcher as its owner. The transaction requires the dispatcher's session, which is its
+/// registration in the store under a lease. If the session ends, the commit is retried in the next one.
+async fn commit_in_session(
+    app: &AppState,
+    submission: &Submission,
+    validated: &Validated,
+    chosen: &ChosenProgram,
+) -> Result<Admitted, ApiError> {
+    let Submission { trigger, stated, .. } = submission;
+    let ChosenProgram { program, class_path, .. } = chosen;
+    let spec = job_spec(stated, program.clone(), class_path.clone(), validated.settings.clone());
     let job = stated.job_id.clone().unwrap_or_else(|| JobId::from_random(rand::random()));
     let mut scope = Scope::run(trigger)
         .and_job(&job)
@@ -40,16 +54,19 @@ pub(super) async fn commit_run(
     }
     for attempt in 1..=SESSION_ATTEMPTS {
         let session = app.wait_for_session().await?;
-        let (me, lease) = (session.me.clone(), session.lease);
-        let mut admission =
-            Admission::new(trigger.clone(), stated.clone(), job.clone(), spec.clone(), me, lease);
-        admission.actor = candidate.actor.clone();
-        admission.options = candidate.options.clone();
-        admission.jar_name = Some(jar_name.clone());
-        admission.hidden = candidate.hidden;
-        admission.requires = required_capabilities.clone();
-        admission.readable_state = validated.readable_state.clone();
-        admission.now_ms = now_ms();
+        let admission = Admission {
+            submission: submission.clone(),
+            job: job.clone(),
+            spec: spec.clone(),
+            jar_name: Some(program.file_name.clone()),
+            requires: validated.settings.requirements(program),
+            readable_state: validated.readable_state.clone(),
+            started_by: None,
+            dispatcher: session.me.clone(),
+            lease: session.lease,
+            now_ms: now_ms(),
+            managed: ManagedRun::default(),
+        };
         match app.commit_from_cache(&scope, |view| admit_run(view, &admission)).await {
             Ok(committed) => {
                 // After a lost response, the planner finds the run already stored. If the run has this request's random job

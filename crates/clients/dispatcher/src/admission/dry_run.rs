@@ -109,17 +109,17 @@ impl DryRun {
             return Ok(findings);
         }
         let check = trial.check(&view, name, request_id)?;
-        Submitter::new(&view, &check.actor).check_waiting(app).await?;
-        let scope = Scope::run(&check.trigger).and_job(&check.job).and_nodes();
+        Submitter::new(&view, &check.submission.actor).check_waiting(app).await?;
+        let scope = Scope::run(&check.submission.trigger).and_job(&check.job).and_nodes();
         let packages = check.spec.class_path.iter().chain([&check.spec.program]);
         let scope = packages.fold(scope, |scope, package| scope.and_key(&PackageKey::new(&package.id)));
-        let status_route = format!("GET /run-async/{}", check.trigger);
+        let status_route = format!("GET /run-async/{}", check.submission.trigger);
         let admitted = app.commit(&scope, &status_route, |view| admit_run(view, &check)).await?;
         let code = admitted.code.map(|code| code.to_string());
         Audit::new("rest", None, "PLAN", name)
-            .by(check.actor.name().unwrap_or_default(), "")
+            .by(check.submission.actor.name().unwrap_or_default(), "")
             .with_code(code.as_deref())
-            .allowed(&format!("run {}, job {}", check.trigger, check.job));
-        Ok(Findings { check: Some(check.trigger), ..findings })
+            .allowed(&format!("run {}, job {}", check.submission.trigger, check.job));
+        Ok(Findings { check: Some(check.submission.trigger), ..findings })
     }
 }

@@ -5,11 +5,12 @@ use std::time::Duration;
 use flink_api::RestError;
 use http::StatusCode;
 use records::ownership::Actor;
+use records::runs::Submission;
 use server_runtime::overload::Work;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
 
-use super::candidate::{Candidate, Preflight};
+use super::preflight::Preflight;
 use super::sharing::{Submitter, user_of};
 use crate::error::ApiError;
 use crate::limits::WRITE_DEADLINE;
@@ -45,7 +46,7 @@ pub(super) async fn lock_quota(
 /// stored runs again, because those admissions may fail.
 pub(super) async fn acquire_permit<'a>(
     app: &'a AppState,
-    candidate: &Candidate,
+    submission: &Submission,
     preflight: &Preflight,
 ) -> Result<Permit<'a>, ApiError> {
     if let Some(permit) = app.queue.enter(&preflight.counted) {
@@ -55,7 +56,7 @@ pub(super) async fn acquire_permit<'a>(
         // One request counts at a time, so that a full queue does not flood the store with reads.
         let _recount_lock = app.queue.turn().await;
         loop {
-            let counted = Preflight::read(app, &candidate.trigger, None, &candidate.actor).await?.counted;
+            let counted = Preflight::read(app, submission).await?.counted;
             app.check_queue(counted.in_progress)?;
             if let Some(permit) = app.queue.enter(&counted) {
                 return Ok(permit);

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use flink_api::config_keys::SAVEPOINT_KEYS;
 use flink_api::jar::Script;
-use flink_api::run_request::SAVEPOINT_KEYS;
 
 use super::foreign_keys::foreign_key_warnings;
 use super::placeholders::without_comments;

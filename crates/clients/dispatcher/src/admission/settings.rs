@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use client_runtime::CreatedBy;
 use client_runtime::body::SpooledFile;
 use flink_api::RestError;
+use flink_api::config_keys::SAVEPOINT_KEYS;
 use flink_api::jar::Script;
-use flink_api::run_request::SAVEPOINT_KEYS;
 use records::applications;
 use records::jobs::{LaunchSettings, check_restart_keys, on_lost_store, restart_strategy};
 use records::record::{

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use client_runtime::node_api::{OccupancyQuery, StartProblem, StartQuery, StartReport};
 use flink_api::RestError;
-use flink_api::run_request::SAVEPOINT_KEYS;
+use flink_api::config_keys::SAVEPOINT_KEYS;
 use futures_util::{StreamExt as _, stream};
 use http::StatusCode;
 use records::jobs::{JobIdPrefix, NEWEST_STATE};

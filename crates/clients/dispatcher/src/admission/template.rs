@@ -2,8 +2,8 @@
 
 use axum::extract::Request;
 use client_runtime::body::{SpooledFile, is_multipart};
+use flink_api::RestError;
 use flink_api::jar::Script;
-use flink_api::{RestError, Route};
 use records::keys::JarKey;
 use records::ownership::Actor;
 use records::record::{Capabilities, PackageRef, RunOptions, RunTemplate, StatedRequest};
@@ -12,13 +12,13 @@ use records::{PackageId, Rejection, Scope, quotas};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-use super::fields::Fields;
+use super::choose_program::resolve_packages;
 use super::package_class::class_program;
+use super::parse::multipart::Parts;
+use super::parse::template_run;
 use super::program::{Program, attached_program, content_digest, uploaded_program};
-use super::resolve_packages;
 use super::settings::{Settings, job_spec};
 use super::sharing::{Submitter, user_of};
-use super::submission::{Parts, check_one_jar, stated_of};
 use crate::body::{json_body, typed_fields};
 use crate::error::{ApiError, bad_request};
 use crate::params::query_parameters;
@@ -220,15 +220,6 @@ pub(crate) async fn read_body<P: utoipa::PartialSchema + DeserializeOwned>(
         .remove("run")
         .filter(Value::is_object)
         .ok_or_else(|| bad_request("run: expected the fields of a run"))?;
-    let (run, options) =
-        Fields::of_body(Route::RunAsync, run.to_string().as_bytes())?.checked(Route::RunAsync)?;
-    if jar_digests.is_none() {
-        check_one_jar(jar.as_ref(), &run)?;
-    } else if jar.is_some() || run.jar_id.is_some() {
-        return Err(bad_request("the request has both jar-digest and a JAR; send one of them"));
-    }
-    if run.trigger_id.is_some() {
-        return Err(bad_request(format!("triggerId: a {kind} chooses the trigger ids of its runs")));
-    }
-    Ok((typed_fields(fields)?, (stated_of(run)?, options), jar))
+    let run = template_run(kind, &run.to_string(), jar.as_ref(), jar_digests)?;
+    Ok((typed_fields(fields)?, run, jar))
 }

@@ -1,10 +1,12 @@
-//! Makes the checks of a new run that come before its JAR is stored.
+//! Step 3: makes the checks of a new run that come before its JAR is stored.
 
+use client_runtime::body::SpooledFile;
 use flink_api::RestError;
 use http::StatusCode;
 use records::record::StatedRequest;
+use records::runs::Submission;
 
-use super::candidate::{Candidate, Preflight};
+use super::preflight::Preflight;
 use super::settings::Settings;
 use super::sharing::Submitter;
 use super::start_state::{Directories, StateReader, start_path};
@@ -22,16 +24,17 @@ pub(super) struct Validated {
 }
 
 /// Checks the request's size, the cluster's capacity, the settings, and the submitter's rights to resources, secrets and state.
-pub(super) async fn validate(
+pub(super) async fn validate_submission(
     app: &AppState,
-    candidate: &Candidate,
+    submission: &Submission,
+    jar: Option<&SpooledFile>,
     preflight: &Preflight,
 ) -> Result<Validated, ApiError> {
-    let Candidate { stated, options, attached_jar, actor, .. } = candidate;
+    let Submission { stated, options, actor, .. } = submission;
     check_size(stated)?;
     app.check_queue(preflight.counted.in_progress)?;
     app.queue.quota.check(&*app.kv).await.inspect_err(|_| app.metrics.run("limited"))?;
-    let settings = Settings::of(app, stated, options, attached_jar.as_ref()).await?;
+    let settings = Settings::of(app, stated, options, jar).await?;
     settings.check_program(stated.has_jar())?;
     let submitter = Submitter::new(&preflight.view, actor);
     submitter.check_resources(options, &settings)?;

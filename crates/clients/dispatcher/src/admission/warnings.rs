@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use axum::response::Response;
 use client_runtime::body::SpooledFile;
-use flink_api::run_request::nearest;
+use flink_api::spelling::nearest;
 use jobmaster::NodeConfig;
 use records::jobs::LaunchSettings;
 use records::record::{Engine, RunOptions, StatedRequest};

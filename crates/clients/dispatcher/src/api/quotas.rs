@@ -3,7 +3,7 @@
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use flink_api::respond;
-use flink_api::run_request::unknown_name;
+use flink_api::spelling::unknown_name;
 use http::StatusCode;
 use records::keys::QuotaKey;
 use records::record::Caps;

@@ -29,7 +29,7 @@ pub fn trial(view: &View, request: &ChangeRequest, tick: &Tick) -> Result<Trial,
     // another owner meanwhile.
     let has_directory =
         view.get(&DeploymentKey::new(&request.name))?.is_some_and(|stored| stored.has_application());
-    if has_directory && held.state_check.is_some() {
+    if has_directory && held.managed.state_check.is_some() {
         held.readable_state.insert(situation.directory());
     }
     Ok(Trial {
@@ -45,9 +45,9 @@ impl Situation<'_> {
     /// Returns the next run of the desired generation, with its job held back.
     pub(super) fn held_admission(&self, running: Option<(&JobId, &Job)>) -> Result<Admission, Rejection> {
         let mut request = self.admission()?;
-        request.is_held = true;
+        request.managed.is_held = true;
         request.spec.savepoint_path = Some(HELD_BACK.to_owned());
-        request.stated.savepoint_path = None;
+        request.submission.stated.savepoint_path = None;
         // The sandbox is built before the running job has written the state that this one starts from.
         if let Some((id, job)) = running
             && is_adopted_application(job)
@@ -55,7 +55,7 @@ impl Situation<'_> {
         {
             request.readable_state.insert(run_directory(id));
         }
-        request.state_check = self.state_check(running);
+        request.managed.state_check = self.state_check(running);
         Ok(request)
     }
 

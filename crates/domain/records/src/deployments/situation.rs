@@ -81,27 +81,29 @@ impl<'a> Situation<'a> {
         let generation = self.desired()?;
         let (trigger, id) = ids::next(self.name, self.record)?;
         let mut request = generation.run.admission(trigger, id, self.record.pin_holder(), self.tick);
-        let (stated, spec) = (&mut request.stated, &mut request.spec);
+        let (stated, spec) = (&mut request.submission.stated, &mut request.spec);
         if let SavedState::At(path) = self.record.next_state() {
             (spec.savepoint_path, spec.restore_mode) = (Some(path), Some(RestoreMode::NoClaim));
             stated.savepoint_path.clone_from(&spec.savepoint_path);
         }
-        request.rights_of = OwnerRights::of_generation(self.record, generation).owner().map(Into::into);
+        request.managed.rights_of =
+            OwnerRights::of_generation(self.record, generation).owner().map(Into::into);
         request.readable_state = self.record.directories_for(&self.record.next_state());
-        request.state_name = self.record.has_separate_state().then(|| self.record.state_name(self.name));
+        request.managed.state_name =
+            self.record.has_separate_state().then(|| self.record.state_name(self.name));
         if self.record.is_stateful() {
             spec.configuration.entry(RETENTION.0.to_owned()).or_insert_with(|| RETENTION.1.to_owned());
         }
-        request.options = labelled(&generation.run, self.name, generation.number);
-        request.options.flink_version = generation.flink().map(Into::into);
-        request.actor =
+        request.submission.options = labelled(&generation.run, self.name, generation.number);
+        request.submission.options.flink_version = generation.flink().map(Into::into);
+        request.submission.actor =
             Actor::recorded(generation.user.as_ref(), generation.restricted).for_team(self.record.team());
-        request.membership = Some(self.membership(false));
-        request.state_policy = self.record.state_policy(StatePolicy::default());
-        request.scaling = self.record.next_scaling(&generation.run);
-        request.failed_on = self.record.failed_on();
+        request.managed.membership = Some(self.membership(false));
+        request.managed.state_policy = self.record.state_policy(StatePolicy::default());
+        request.managed.scaling = self.record.next_scaling(&generation.run);
+        request.managed.failed_on = self.record.failed_on();
         let known = self.record.graph_slots().filter(|(number, _)| *number == generation.number);
-        request.graph_slots = known.map_or(0, |(_, slots)| slots);
+        request.managed.graph_slots = known.map_or(0, |(_, slots)| slots);
         Ok(request)
     }
 }

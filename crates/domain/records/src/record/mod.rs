@@ -67,6 +67,8 @@ pub use runs::code::{JarCode, PackageCode, RunCode};
 pub use runs::labels::Labels;
 pub use runs::launch_key::ENV_PREFIX;
 pub(crate) use runs::launch_key::LaunchKey;
+pub(crate) use runs::option_definitions::kebab_case;
+pub use runs::option_definitions::{OptionDefinition, OptionKind};
 pub use runs::options::RunOptions;
 pub use runs::quantity::approximate_size;
 pub use runs::quantity::{Cpus, Memory, TimeLimit, Utilization};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Admission, new_job};
+use super::{Admission, ManagedRun, Submission, new_job};
 use crate::applications::{FEWER_SLOTS, jvm_port};
 use crate::jobs::why_unplaceable;
 use crate::keys::{PackageKey, SecretKey};
@@ -41,12 +41,12 @@ impl Trial {
 
     /// Assumes that the job's graph needs this many slots.
     pub fn set_graph_slots(&mut self, slots: u32) {
-        self.request.graph_slots = slots;
+        self.request.managed.graph_slots = slots;
     }
 
     /// Selects the input of [`Self::obstacles`].
     pub fn scope(&self) -> Scope {
-        let Admission { spec, options, actor, .. } = &self.request;
+        let Admission { submission: Submission { options, actor, .. }, spec, .. } = &self.request;
         let mut scope = quotas::and_user(Scope::nodes(), actor.owner().unwrap_or(quotas::DEFAULT));
         for package in spec.class_path.iter().chain([&spec.program]) {
             scope = scope.and_key(&PackageKey::new(&package.id));
@@ -59,8 +59,9 @@ impl Trial {
 
     /// Returns what would keep the job from starting even on idle nodes.
     pub fn obstacles(&self, view: &View) -> Result<Vec<String>, Rejection> {
-        let (Admission { spec, options, .. }, mut obstacles) = (&self.request, Vec::new());
-        for name in options.secret_names(&spec.configuration) {
+        let Admission { submission, spec, .. } = &self.request;
+        let mut obstacles = Vec::new();
+        for name in submission.options.secret_names(&spec.configuration) {
             if view.created_at(&SecretKey::new(&name))?.is_none() {
                 obstacles.push(missing_secret(&name));
             }
@@ -81,7 +82,7 @@ impl Trial {
     /// Returns why main() cannot run without starting its job.
     pub fn why_no_check(&self) -> Option<String> {
         let port = jvm_port(&self.request.spec.configuration).filter(|_| self.replaced.is_some());
-        if self.request.options.is_application() {
+        if self.request.submission.options.is_application() {
             port.map(|key| format!("{key} opens a fixed port, which the running job may have"))
         } else {
             Some("that needs mode: application".to_owned())
@@ -92,18 +93,18 @@ impl Trial {
     /// same run. Scope: [`Self::scope`].
     pub fn check(self, view: &View, name: &str, request_id: &str) -> Result<Admission, Rejection> {
         let hash = blake3::hash(format!("check/{name}/{request_id}").as_bytes()).to_hex();
-        let mut check = Admission {
-            trigger: format!("check-{name}-{}", &hash[..12]).parse()?,
-            job: hash[..32].parse()?,
+        let mut check = Admission { job: hash[..32].parse()?, ..self.held };
+        check.managed = ManagedRun {
             is_held: true,
             is_check: true,
             membership: None,
             state_name: None,
             pin_holder: None,
-            ..self.held
+            ..check.managed
         };
-        check.options.labels = [(LABEL.to_owned(), name.to_owned())].into();
-        check.options.time_limit = Some(self.timeout);
+        check.submission.trigger = format!("check-{name}-{}", &hash[..12]).parse()?;
+        check.submission.options.labels = [(LABEL.to_owned(), name.to_owned())].into();
+        check.submission.options.time_limit = Some(self.timeout);
         let cause = why_unplaceable(view, (&check.job, &new_job(view, &check)?), None, check.now_ms)?;
         cause.map_or(Ok(check), |cause| {
             Err(Rejection::wrong_state(format!("cannot plan the job: {}", display_wait_reason(&cause.text))))
@@ -111,7 +112,7 @@ impl Trial {
     }
 
     fn missing_flink(&self, view: &View) -> Result<Option<String>, Rejection> {
-        let Some(line) = &self.request.options.flink_version else { return Ok(None) };
+        let Some(line) = &self.request.submission.options.flink_version else { return Ok(None) };
         let mut needed = Capabilities::default();
         needed.insert_flink(line);
         let is_installed =

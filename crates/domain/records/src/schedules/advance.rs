@@ -288,8 +288,8 @@ impl Step<'_> {
         let Advance { tick, job, .. } = self.request;
         let admitted = run::at(self.name, &self.record.run, &self.table, wanted.due_ms).and_then(|run| {
             let mut request = run.admission(wanted.trigger.clone(), job.clone(), holder, tick);
-            request.actor = self.record.actor();
-            request.rights_of = OwnerRights::of_schedule(&self.record).owner().map(Into::into);
+            request.submission.actor = self.record.actor();
+            request.managed.rights_of = OwnerRights::of_schedule(&self.record).owner().map(Into::into);
             request.readable_state = self.record.readable_state();
             request.started_by.clone_from(&wanted.by);
             admit_run(view, &request)

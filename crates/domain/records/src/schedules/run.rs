@@ -89,7 +89,7 @@ pub fn trial(
     let run = at(name, run, &Timetable::parse(&policy.cron, &policy.time_zone)?, tick.now_ms)?;
     let holder = Schedule::pin_holder(name);
     let mut request = run.admission(trigger_id(name, tick.now_ms, None)?, holder.clone(), holder, tick);
-    request.actor = actor.clone();
+    request.submission.actor = actor.clone();
     Ok(Trial::new(request))
 }
 

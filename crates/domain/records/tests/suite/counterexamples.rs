@@ -332,7 +332,7 @@ fn two_dispatchers_create_one_job_for_one_trigger() {
 
     // The same trigger with another jar is rejected.
     let mut other = request_d.clone();
-    other.stated = stated("other");
+    other.submission.stated = stated("other");
     let rejection = world.rejection_of(|view| runs::admit_run(view, &other));
     assert_eq!(rejection.class, Class::Different);
     assert!(rejection.text.contains("jar"), "{rejection}");
@@ -340,7 +340,7 @@ fn two_dispatchers_create_one_job_for_one_trigger() {
 
     // Another trigger with the same job id is rejected.
     let mut taken = request_d;
-    taken.trigger = trigger("t2");
+    taken.submission.trigger = trigger("t2");
     taken.job = job(2);
     let rejection = world.rejection_of(|view| runs::admit_run(view, &taken));
     assert_eq!(rejection.class, Class::JobIdInUse);

@@ -106,7 +106,7 @@ fn flinks_default_parallelism_applies_unless_the_run_or_the_dispatcher_sets_one(
     for (number, (engine, stated, resolved, expected)) in (1..).zip(cases) {
         let mut request = admit_request(&format!("t{number}"), job(number), &package, &dispatcher);
         request.spec.engine = engine;
-        request.stated.parallelism = stated;
+        request.submission.stated.parallelism = stated;
         request.spec.parallelism = resolved;
         world.admit(&request);
         let found = records::jobs::job(&world.view(), &job(number)).unwrap().unwrap();

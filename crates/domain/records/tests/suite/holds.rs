@@ -95,12 +95,12 @@ async fn a_rebuilt_token_has_the_options_of_its_job() {
     let world = World::default();
     let package = world.package("p:1", &world.node("n"), "x");
     let mut request = crate::world::admit_request("t", job(1), &package, &world.dispatcher("d"));
-    request.options.labels.insert("team".into(), "ads".into());
+    request.submission.options.labels.insert("team".into(), "ads".into());
     world.admit(&request);
     let (run, owner) = (RunKey::new(&trigger("t")), RunOwnerKey::new(&trigger("t")));
-    assert_eq!(world.view().get(&run).unwrap().unwrap().options(), request.options);
+    assert_eq!(world.view().get(&run).unwrap().unwrap().options(), request.submission.options);
     let mut other = request.clone();
-    other.options = Default::default();
+    other.submission.options = Default::default();
     assert!(
         world.rejection_of(|view| records::runs::admit_run(view, &other)).text.ends_with("differ: labels")
     );
@@ -110,5 +110,5 @@ async fn a_rebuilt_token_has_the_options_of_its_job() {
     world.kv.apply_txn(expire.txn()).unwrap();
     rebuild_token(&world).await;
     let token = world.view().get(&RunTokenKey::new(&trigger("t"))).unwrap().unwrap();
-    assert_eq!(token.options(), request.options);
+    assert_eq!(token.options(), request.submission.options);
 }

@@ -3,7 +3,6 @@
 
 use kv_client::record::from_bytes;
 use records::keys::RunTokenKey;
-use records::ownership::Actor;
 use records::record::{Labels, RunToken};
 use records::{Class, TxnBuilder, runs};
 
@@ -45,11 +44,9 @@ fn a_token_from_an_older_release_matches_any_labels() {
     let retry = |token: &RunToken, items: &[&str]| {
         let put = TxnBuilder::new().put(&RunTokenKey::new(&trigger("t")), token).returning(());
         world.kv.apply_txn(put.txn()).unwrap();
-        let (id, request, options) = (trigger("t"), stated("d"), labels(items).unwrap().into());
-        let found = runs::find_admitted(
-            &world.view(),
-            runs::Lookup { trigger: &id, stated: &request, options: &options, actor: &Actor::ANONYMOUS },
-        );
+        let mut submission = runs::Submission::new(trigger("t"), stated("d"));
+        submission.options = labels(items).unwrap().into();
+        let found = runs::find_admitted(&world.view(), &submission);
         found.map(|earlier| earlier.is_some()).map_err(|rejection| rejection.class)
     };
     // This token has the label `team=ads`.

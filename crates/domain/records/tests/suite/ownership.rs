@@ -31,7 +31,7 @@ fn the_creator_of_a_run_survives_its_completion_and_deletion() {
         admit_request("t", job(1), &world.package("p:1", &world.node("n"), "x"), &world.dispatcher("d"));
     let admit_as = |view: &records::View, actor: &Actor| {
         let mut request = request.clone();
-        request.actor = actor.clone();
+        request.submission.actor = actor.clone();
         runs::admit_run(view, &request)
     };
     // Both users submit the same trigger id. Bob plans first, but Alice commits first.

@@ -56,7 +56,7 @@ fn the_user_who_started_a_run_is_named_and_indexed_but_does_not_own_it() {
     let world = World::default();
     let program = world.package("p:1", &world.node("n"), "p");
     let mut request = admit_request("t", job(1), &program, &world.dispatcher("d"));
-    request.actor = Actor::restricted("ci");
+    request.submission.actor = Actor::restricted("ci");
     request.started_by = Some("bob".into());
     world.admit(&request);
     let (run, record) = stored(&world);

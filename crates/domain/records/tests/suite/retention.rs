@@ -82,14 +82,14 @@ fn a_conflicting_request_reports_the_differing_fields_and_the_original_admission
     let cluster = admitted_run();
     let expected = "triggerId t was used for a different request that d admitted at 1970-01-01T00:00:01Z; these fields \
                 differ: parallelism";
-    let rejection = cluster.lookup(&conflicting(&cluster.request.stated)).unwrap_err();
+    let rejection = cluster.lookup(&conflicting(&cluster.request.submission.stated)).unwrap_err();
     assert_eq!(rejection.class, Class::Different);
     assert_eq!(rejection.text.as_str(), expected);
     // The error is the same when only the token is left.
     cluster.complete_and_expire();
     assert_eq!(runs::run(&cluster.world.view(), &trigger("t")).unwrap(), None);
-    assert_eq!(cluster.lookup(&conflicting(&cluster.request.stated)).unwrap_err().text, expected);
-    let earlier = cluster.lookup(&cluster.request.stated).unwrap().unwrap();
+    assert_eq!(cluster.lookup(&conflicting(&cluster.request.submission.stated)).unwrap_err().text, expected);
+    let earlier = cluster.lookup(&cluster.request.submission.stated).unwrap().unwrap();
     assert_eq!(earlier.job, job(1));
     assert!(!earlier.new);
 }
@@ -100,7 +100,8 @@ fn a_retry_of_a_deleted_run_reports_the_time_of_the_deletion() {
     cluster.complete_and_expire();
     let request = Delete { trigger: trigger("t"), token_retention: 0, job_retention: 0, now_ms: 120_000 };
     cluster.world.must(|view| runs::delete(view, &request));
-    for stated in [cluster.request.stated.clone(), conflicting(&cluster.request.stated)] {
+    for stated in [cluster.request.submission.stated.clone(), conflicting(&cluster.request.submission.stated)]
+    {
         let rejection = cluster.lookup(&stated).unwrap_err();
         assert_eq!(rejection.class, Class::Deleted);
         assert!(rejection.text.contains("was deleted at 1970-01-01T00:02:00Z"), "{rejection}");

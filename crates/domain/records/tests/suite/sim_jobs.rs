@@ -82,7 +82,7 @@ impl Sim {
         request.spec = spec(&program, 1 + self.random_below(2) as u32, restart);
         request.spec.on_lost_store = if self.one_in(3) { OnLostStore::Keep } else { OnLostStore::Kill };
         if self.one_in(8) {
-            request.stated = stated("other");
+            request.submission.stated = stated("other");
         }
         if self.one_in(8) {
             request.job = job(1);

@@ -17,7 +17,7 @@ use records::record::{
     JobSpec, Manifest, ManifestFile, Node, NodeRef, PackageOrigin, PackageRef, Policy, RestartStrategy, Role,
     StatedRequest,
 };
-use records::runs::{self, Admission};
+use records::runs::{self, Admission, Submission};
 use records::testing::Caller;
 use records::{JobId, PackageId, Plan, Rejection, TriggerId, View, invariants, step_violations, testing};
 
@@ -383,7 +383,13 @@ pub(crate) fn begin(package: &PackageRef, job: &JobId, proc: &Proc) -> BeginUse 
 /// Returns a request to admit a run with the trigger `id`. Its jar has the digest `d`.
 pub(crate) fn admit_request(id: &str, job: JobId, program: &PackageRef, dispatcher: &Proc) -> Admission {
     let spec = spec(program, 1, RestartStrategy::OnContainerLoss);
-    Admission::new(trigger(id), stated("d"), job, spec, dispatcher.me.clone(), dispatcher.lease)
+    Admission::new(
+        Submission::new(trigger(id), stated("d")),
+        job,
+        spec,
+        dispatcher.me.clone(),
+        dispatcher.lease,
+    )
 }
 
 /// Returns a request for the scheduler's next step on a job, such as placing or restarting it.
@@ -397,8 +403,7 @@ pub(crate) fn lookup(
     trigger: &TriggerId,
     stated: &StatedRequest,
 ) -> Result<Option<runs::Admitted>, Rejection> {
-    let actor = Actor::ANONYMOUS;
-    runs::find_admitted(view, runs::Lookup { trigger, stated, options: &Default::default(), actor: &actor })
+    runs::find_admitted(view, &Submission::new(trigger.clone(), stated.clone()))
 }
 
 /// Checks that a step which changes a package's life cycle notifies its live targets, coordinators and holders.

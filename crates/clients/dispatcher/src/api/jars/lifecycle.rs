@@ -18,7 +18,7 @@ use rest_types::{ErrorCode, ErrorResponse};
 use server_runtime::{Form, FormError};
 use utoipa::ToSchema;
 
-use crate::admission::submission::idempotency_key;
+use crate::admission::parse::trigger_id::idempotency_key;
 use crate::api::jars::errors::missing_jar;
 use crate::body::json_body;
 use crate::error::{ApiError, needs_flink, of_failure, with_code};

@@ -4,9 +4,8 @@
 
 use axum::extract::{Path, Request, State};
 use axum::response::{IntoResponse as _, Response};
-use client_runtime::body::is_multipart;
 use flink_api::answers::JarRun;
-use flink_api::{RestError, Route, query, respond};
+use flink_api::{RestError, respond};
 use http::StatusCode;
 use records::keys::RunKey;
 use records::record::{FailureCause, RunResult};
@@ -15,15 +14,12 @@ use rest_types::ErrorCode;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::admission::fields::Fields;
-use crate::admission::submission::{AdmissionRequest, Submission, stated_of};
 use crate::admission::warnings::{warnings_of, with_warnings};
-use crate::admission::{Accepted, admit_detached};
+use crate::admission::{Accepted, admit_detached, parse};
 use crate::api::jars::errors::{COMPLETION, missing_jar};
-use crate::body::json_body;
-use crate::error::{ApiError, bad_request, has_code};
+use crate::error::{ApiError, has_code};
 use crate::limits::SYNC_RUN_WAIT;
-use crate::params::{actor_of, jar_id_in_path, raw_path};
+use crate::params::{jar_id_in_path, raw_path};
 use crate::services::created::with_admitted;
 use crate::services::wait::wait_until;
 use crate::state::AppState;
@@ -49,11 +45,11 @@ pub(crate) async fn run(
     app.check_submit_enabled()?;
     let jar_id = jar_id_in_path(path, &raw_path(&request), request.method())?;
     let permit = app.submission_permit(Caller::of(&request)).await?;
-    let request = read(jar_id.clone(), request).await?;
-    let warnings =
-        warnings_of(&app, &request.submission.stated, &request.options, request.submission.jar.as_ref());
-    let accepted =
-        admit_detached(&app, request, permit).await.map_err(|error| to_flink_error(error, &jar_id))?;
+    let submission = parse::jars_run(jar_id.clone(), request).await?;
+    let warnings = warnings_of(&app, &submission.stated, &submission.options, None);
+    let accepted = admit_detached(&app, submission, None, permit)
+        .await
+        .map_err(|error| to_flink_error(error, &jar_id))?;
     let response = respond_when_created(&app, &accepted, &warnings).await.into_response();
     Ok(with_admitted(response, format!("job {}", accepted.admitted.job), accepted.admitted.code))
 }
@@ -77,20 +73,6 @@ async fn respond_when_created(
             Err(RestError::new(StatusCode::GATEWAY_TIMEOUT, text).into())
         }
     }
-}
-
-async fn read(jar_id: String, request: Request) -> Result<AdmissionRequest, RestError> {
-    let actor = actor_of(&request);
-    if is_multipart(&request) {
-        return Err(bad_request("File upload not allowed"));
-    }
-    let query = Fields::of_pairs(Route::JarsRun, query::pairs(request.uri().query())?)?;
-    let body = Fields::of_body(Route::JarsRun, &json_body(request).await?)?;
-    let (request, options) = query.merge(body)?.checked(Route::JarsRun)?;
-    let mut stated = stated_of(request)?;
-    stated.jar_id = Some(jar_id);
-    let submission = Submission { trigger: None, stated, jar: None };
-    Ok(AdmissionRequest { submission, options, actor, hidden: true })
 }
 
 /// Waits for the result of the hidden run. Returns `None` on timeout or shutdown.

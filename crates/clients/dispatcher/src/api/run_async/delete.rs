@@ -19,7 +19,7 @@ use rest_types::{Cancelling, ErrorResponse};
 use tokio::time::Instant;
 
 use crate::admission::detached;
-use crate::admission::submission::parse_trigger;
+use crate::admission::parse::trigger_id::parse_trigger;
 use crate::api::run_async::response::not_found;
 use crate::error::ApiError;
 use crate::limits::CANCEL_WAIT;

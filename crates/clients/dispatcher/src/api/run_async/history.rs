@@ -10,7 +10,7 @@ use records::keys::{RunKey, RunTokenKey};
 use records::record::TokenEnd;
 use rest_types::ErrorResponse;
 
-use crate::admission::submission::parse_trigger;
+use crate::admission::parse::trigger_id::parse_trigger;
 use crate::api::run_async::response::not_found;
 use crate::error::ApiError;
 use crate::params::{QueryParameters as _, Stale};

@@ -17,7 +17,7 @@ use records::{JobId, Rejection, Scope, TriggerId, View, live};
 use rest_types::{ErrorResponse, RunGone, RunStatus};
 use tokio::time::Instant;
 
-use crate::admission::submission::parse_trigger;
+use crate::admission::parse::trigger_id::parse_trigger;
 use crate::api::run_async::response::not_found;
 use crate::error::{ApiError, bad_request};
 use crate::params::{Stale, actor_of, parameters_of, revision_of, stale_of, wait_of};

@@ -7,10 +7,9 @@ use http::{HeaderName, HeaderValue, StatusCode, Uri};
 use rest_types::{ErrorResponse, RunRequest, Triggered};
 
 use crate::admission::script::set_statements;
-use crate::admission::submission::AdmissionRequest;
 use crate::admission::template::{StubOf, parse_to_upload};
 use crate::admission::warnings::{warnings_of, with_warnings};
-use crate::admission::{self, admit_detached};
+use crate::admission::{self, admit_detached, parse};
 use crate::api::openapi::inputs::RunForm;
 use crate::error::ApiError;
 use crate::params::parameters_of;
@@ -43,13 +42,11 @@ pub(crate) const IDEMPOTENCY_REPLAYED: HeaderName = HeaderName::from_static(Trig
 pub(crate) async fn submit(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     app.check_submit_enabled()?;
     let permit = app.submission_permit(Caller::of(&request)).await?;
-    let request =
-        AdmissionRequest::of_run_async(&app.spool, request).await.map_err(RestError::in_own_words)?;
-    let mut warnings =
-        warnings_of(&app, &request.submission.stated, &request.options, request.submission.jar.as_ref());
-    let script = set_statements(request.submission.jar.as_ref()).await?;
-    warnings.extend(script.warnings(request.options.is_application()));
-    let accepted = admit_detached(&app, request, permit).await?;
+    let (submission, jar) = parse::run_async(&app.spool, request).await.map_err(RestError::in_own_words)?;
+    let mut warnings = warnings_of(&app, &submission.stated, &submission.options, jar.as_ref());
+    let script = set_statements(jar.as_ref()).await?;
+    warnings.extend(script.warnings(submission.options.is_application()));
+    let accepted = admit_detached(&app, submission, jar, permit).await?;
     let body = Triggered { request_id: accepted.trigger.clone(), warnings };
     let mut response = with_warnings(respond::ok(&body), &body.warnings);
     if !accepted.admitted.new {
@@ -75,11 +72,11 @@ pub(crate) async fn preview(State(app): State<AppState>, mut request: Request) -
     let stub_of = query.get("stub-of").map(StubOf::parse).transpose()?;
     // The fields of the run are only in the body.
     *request.uri_mut() = Uri::default();
-    let mut request =
-        AdmissionRequest::of_run_async(&app.spool, request).await.map_err(RestError::in_own_words)?;
-    if let Some((stub, real)) = request.submission.jar.as_mut().zip(stub_of) {
+    let (submission, mut jar) =
+        parse::run_async(&app.spool, request).await.map_err(RestError::in_own_words)?;
+    if let Some((stub, real)) = jar.as_mut().zip(stub_of) {
         stub.digest = real.bytes;
     }
-    admission::preview(&app, request, &to_upload.unwrap_or_default()).await?;
+    admission::preview(&app, submission, jar.as_ref(), &to_upload.unwrap_or_default()).await?;
     Ok(respond::empty(StatusCode::OK))
 }

@@ -3,7 +3,7 @@
 //! A run can state these settings as parameters or in its `flinkConfiguration`. The CLI overwrites the configuration
 //! keys with its flags or their defaults, so both forms must become flags.
 
-use flink_api::run_request::SAVEPOINT_KEYS;
+use flink_api::config_keys::SAVEPOINT_KEYS;
 use records::record::JobSpec;
 
 use crate::engine::restore_mode_name;

@@ -9,7 +9,7 @@ use records::nodes::{Register, register};
 use records::ownership::Actor;
 use records::packages::{Remove, force_remove_as, remove as remove_safely};
 use records::record::{JobSpec, Node, NodeRef, PackageRef, RestartStrategy, Role, StatedRequest};
-use records::runs::{Admission, admit_run};
+use records::runs::{Admission, Submission, admit_run};
 use records::{Failure, JobId, PackageId, Scope, TriggerId, TxnBuilder, commit};
 
 /// Registers a dispatcher that has no process, and marks the indexes as complete.
@@ -77,9 +77,15 @@ pub(crate) async fn admit_with(
 ) -> Result<JobId, Failure> {
     let job = JobId::from_random(rand::random());
     let (trigger, stated) = (TriggerId::from_random(rand::random()), StatedRequest::default());
-    let mut intent = Admission::new(trigger, stated, job.clone(), spec.clone(), dispatcher.clone(), lease);
+    let mut intent = Admission::new(
+        Submission::new(trigger, stated),
+        job.clone(),
+        spec.clone(),
+        dispatcher.clone(),
+        lease,
+    );
     change(&mut intent);
-    let mut scope = Scope::run(&intent.trigger).and_job(&job).and_nodes();
+    let mut scope = Scope::run(&intent.submission.trigger).and_job(&job).and_nodes();
     for package in std::iter::once(&spec.program).chain(&spec.class_path) {
         scope = scope.and_key(&PackageKey::new(&package.id));
     }

@@ -95,7 +95,8 @@ async fn a_cancelled_single_run_leaves_its_last_checkpoint_and_names_it() {
     let (orders, _processes) = start().await;
     let (cluster, mut spec) = (&orders.cluster, orders.run.spec.clone());
     spec.configuration.remove("execution.checkpointing.externalized-checkpoint-retention").unwrap();
-    let job = cluster.admit_with(spec, |request| request.options = orders.run.options.clone()).await;
+    let job =
+        cluster.admit_with(spec, |request| request.submission.options = orders.run.options.clone()).await;
     let running = orders.until_job(&job, "a checkpoint", |job| job.snapshots().checkpoint.is_some()).await;
     assert_eq!(running.last_state(), None);
     cluster.cancel(&job).await;

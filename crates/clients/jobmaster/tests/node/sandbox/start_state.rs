@@ -189,8 +189,8 @@ async fn start_application(host: &Host, program: &PackageRef, readable: &[String
     let job = host
         .cluster
         .admit_with(run, |request| {
-            request.options.mode = Some(Mode::Application);
-            request.options.flink_version = Some("2.3".into());
+            request.submission.options.mode = Some(Mode::Application);
+            request.submission.options.flink_version = Some("2.3".into());
             request.readable_state = readable.iter().cloned().collect();
         })
         .await;

@@ -107,7 +107,8 @@ impl Draft<'_> {
         let (job, generation) = (request.job.clone(), self.record.desired);
         self.record.sequence += 1;
         self.update_generation(generation, |generation| generation.job = Some(job.clone()));
-        let action = if request.is_check { "checking its program in" } else { "starting the processes of" };
+        let action =
+            if request.managed.is_check { "checking its program in" } else { "starting the processes of" };
         self.info(&format!("generation {generation}: {action} job {job}"));
         self.record.next = Some(NextJob {
             job,

@@ -57,7 +57,7 @@ impl Draft<'_> {
                 return Ok(TxnBuilder::new());
             }
             Adoption::WithNewRun(mut request) => {
-                request.membership = membership;
+                request.managed.membership = membership;
                 admit_run(self.view, &request)?.into_builder()
             }
             Adoption::OfRun(job) => {

@@ -119,7 +119,7 @@ impl Situation<'_> {
             None if self.desired()?.job.is_some() => Some(LateStart::LostCapacity),
             None => self.why_not_beside(live, &request)?,
         };
-        request.is_check = obstacle.is_some();
+        request.managed.is_check = obstacle.is_some();
         Ok(match obstacle {
             Some(LateStart::Placement(_)) if self.has_ending_next(live, current)? => {
                 JobDecision::Wait(Wait::NextJobEnd { until: Some(self.timers.now + RECHECK_MS) })
@@ -127,7 +127,7 @@ impl Situation<'_> {
             Some(reason) if !self.is_worth_a_check(live, current, &request)? => {
                 JobDecision::Prepare(Preparation::DeclineEarlyStart(reason))
             }
-            _ if self.is_taken(&request.trigger)?
+            _ if self.is_taken(&request.submission.trigger)?
                 || self.view.created_at(&JobKey::new(&request.job))?.is_some() =>
             {
                 JobDecision::SkipIds

@@ -67,12 +67,12 @@ impl Situation<'_> {
             };
             let slots = job.application().map_or(0, |application| application.slots);
             let parallelism = job.spec.parallelism;
-            if slots > parallelism && request.scaling.status.slots == 0 {
+            if slots > parallelism && request.managed.scaling.status.slots == 0 {
                 return self.obstructed(Obstacle::GraphSlots { cause, slots, parallelism });
             }
             let is_scaled = slots > parallelism;
             if is_scaled && replaced.is_none() {
-                request.scaling.status.slots = slots - slots.div_ceil(8);
+                request.managed.scaling.status.slots = slots - slots.div_ceil(8);
                 continue;
             }
             let desired = self.desired()?;

@@ -42,7 +42,7 @@ impl Situation<'_> {
         let id = request.job.clone();
         let is_adoption = matches!(self.record.start, Some((_, StartFrom::Adopt(_))));
         Ok(match (self.view.get(&JobKey::new(&id))?, is_adoption) {
-            _ if self.is_taken(&request.trigger)? => StartDecision::SkipIds,
+            _ if self.is_taken(&request.submission.trigger)? => StartDecision::SkipIds,
             (Some(_), false) => StartDecision::SkipIds,
             (None, false) => StartDecision::Admit(request),
             (None, true) => StartDecision::Adopt(id, Adoption::WithNewRun(request)),

@@ -17,8 +17,9 @@ use crate::rejection::Rejection;
 
 /// What a submitter states about a run beyond Flink's request. A retry must state the same.
 // Each field is stored under its JSON name in the `extra` of the run, the job and the token. The functions below work
-// on the JSON form, so a new field needs only its line here. Its default must mean "not stated". One with
-// `skip_serializing_if`, which keeps the stored form of earlier deployments, also needs a line in `fields`.
+// on the JSON form, and requests, flags and files are read by `definitions`, so a new field needs only its line here.
+// Its type is one of those that `OptionKind` lists. Give it `skip_serializing_if`, which keeps the stored form of earlier
+// deployments.
 // Every user of the REST API can read these fields.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "camelCase", default)]
@@ -119,8 +120,9 @@ impl RunOptions {
     pub fn fields(&self) -> Extra {
         match serde_json::json!(self) {
             Value::Object(mut fields) => {
-                fields.entry("standby").or_insert(Value::Null);
-                fields.entry("files").or_insert(Value::Array(Vec::new()));
+                for option in Self::definitions() {
+                    fields.entry(option.name.as_str()).or_insert_with(|| option.kind.unstated());
+                }
                 fields
             }
             _ => unreachable!("a struct serializes to an object"),

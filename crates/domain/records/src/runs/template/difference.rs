@@ -14,7 +14,7 @@ use super::resolve::unversioned_name;
 use crate::keys::PinKey;
 use crate::launch::LaunchSettings;
 use crate::names::JobId;
-use crate::record::{Capability, ENV_PREFIX, RunTemplate};
+use crate::record::{Capability, ENV_PREFIX, RunTemplate, kebab_case};
 use crate::rejection::Rejection;
 use crate::view::View;
 
@@ -116,14 +116,7 @@ pub fn run_fields(run: &RunTemplate) -> BTreeMap<String, String> {
 }
 
 fn name_in_file(stored: &str) -> String {
-    let mut name = String::new();
-    for letter in stored.chars() {
-        match letter {
-            '_' => name.push('-'),
-            'A'..='Z' => name.extend(['-', letter.to_ascii_lowercase()]),
-            _ => name.push(letter),
-        }
-    }
+    let name = kebab_case(stored).replace('_', "-");
     RENAMED.iter().find(|(from, _)| *from == name).map_or(name, |(_, to)| (*to).to_owned())
 }
 

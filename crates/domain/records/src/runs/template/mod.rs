@@ -7,7 +7,7 @@ use kv_types::LeaseId;
 
 pub use self::difference::{Difference, run_fields};
 pub(crate) use self::difference::{between, flatten};
-use super::Admission;
+use super::{Admission, ManagedRun, Submission};
 use crate::keys::{PackageKey, PinKey};
 use crate::names::{JobId, TriggerId};
 use crate::packages::guard_ready;
@@ -146,14 +146,14 @@ impl RunTemplate {
 
     /// Returns the request that admits the run, while `holder` pins its packages.
     pub(crate) fn admission(&self, trigger: TriggerId, job: JobId, holder: JobId, tick: &Tick) -> Admission {
-        let (stated, spec) = (self.stated.clone(), self.spec.clone());
+        let submission =
+            Submission { options: self.options.clone(), ..Submission::new(trigger, self.stated.clone()) };
         Admission {
-            options: self.options.clone(),
-            requires: self.requires.clone(),
-            pin_holder: Some(holder),
-            now_ms: tick.now_ms,
             jar_name: Some(self.jar_name.clone()),
-            ..Admission::new(trigger, stated, job, spec, tick.dispatcher.clone(), tick.lease)
+            requires: self.requires.clone(),
+            now_ms: tick.now_ms,
+            managed: ManagedRun { pin_holder: Some(holder), ..ManagedRun::default() },
+            ..Admission::new(submission, job, self.spec.clone(), tick.dispatcher.clone(), tick.lease)
         }
     }
 }

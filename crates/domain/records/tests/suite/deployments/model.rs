@@ -16,7 +16,7 @@ use records::record::{
     Capabilities, Capability, Deployment, DeploymentPolicy, Engine, Job, Mode, Offer, PackageRef,
     RestartStrategy, Role, RunTemplate, StartFrom, UpgradeMode,
 };
-use records::runs::{Admission, admit_run};
+use records::runs::{Admission, Submission, admit_run};
 use records::time::Now;
 use records::{JobId, Plan, Rejection, View, frozen, jobs, nodes};
 
@@ -246,9 +246,14 @@ impl Model {
     /// Admits a single run of this version.
     pub(crate) fn submit_single(&mut self, version: &str, id: &JobId) {
         let (run, Proc { me, lease, .. }) = (self.template(version), &self.dispatcher);
-        let mut request =
-            Admission::new("single".parse().unwrap(), run.stated, id.clone(), run.spec, me.clone(), *lease);
-        request.options = run.options;
+        let mut request = Admission::new(
+            Submission::new("single".parse().unwrap(), run.stated),
+            id.clone(),
+            run.spec,
+            me.clone(),
+            *lease,
+        );
+        request.submission.options = run.options;
         self.world.must(|view| admit_run(view, &request));
         self.single = Some(id.clone());
     }

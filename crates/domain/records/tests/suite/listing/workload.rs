@@ -92,8 +92,8 @@ impl Workload {
         let now_ms = self.now_ms.saturating_sub(clock_lag_ms);
         let mut request = admit_request(&trigger, job(job_number), &self.program, &self.dispatcher);
         request.now_ms = now_ms;
-        request.hidden = self.random_below(12) == 0;
-        request.actor = self.pick_one_time_in(2, &USERS).map_or(Actor::ANONYMOUS, Actor::admin);
+        request.submission.hidden = self.random_below(12) == 0;
+        request.submission.actor = self.pick_one_time_in(2, &USERS).map_or(Actor::ANONYMOUS, Actor::admin);
         // Every job has a team, and half of the jobs have a tier.
         let (teams, tiers) = LABELS.split_at(2);
         let labels = [Some(teams[self.random_below(teams.len())]), self.pick_one_time_in(2, tiers)];
@@ -101,7 +101,7 @@ impl Workload {
         self.change(&JobKey::new(&request.job), |job| {
             job.extra.insert("labels".into(), labels.into_iter().flatten().collect());
         });
-        self.admitted.push((request.trigger, request.job));
+        self.admitted.push((request.submission.trigger, request.job));
     }
 
     fn change<K: TypedKey>(&self, key: &K, change: impl FnOnce(&mut K::Value)) {

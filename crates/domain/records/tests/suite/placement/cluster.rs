@@ -146,11 +146,11 @@ impl Cluster {
         let (dispatcher, _) = &self.dispatchers[self.admitted as usize % self.dispatchers.len()];
         let mut request =
             admit_request(&format!("t{}", self.admitted), job(self.admitted), &self.program, dispatcher);
-        request.options = serde_json::from_value::<RunOptions>(options).unwrap();
-        request.actor = Actor::restricted(user);
+        request.submission.options = serde_json::from_value::<RunOptions>(options).unwrap();
+        request.submission.actor = Actor::restricted(user);
         request.spec.parallelism = slots;
         request.now_ms = self.now_ms;
-        if request.options.is_application() {
+        if request.submission.options.is_application() {
             request.spec.engine = records::record::Engine::Flink;
         }
         request.spec.configuration.clone_from(&self.configuration);

@@ -1,49 +1,58 @@
-//! Parses a run request from a query string or from the text parts of a form. The fields are those of the JSON body.
+//! Reads the fields of a run request from a query string, or from the text parts of a form. They are those of the JSON body.
 
 use std::collections::BTreeMap;
 
-use http::StatusCode;
+use flink_api::coerce::{self, Mismatch};
+use flink_api::query::Query;
+use flink_api::{RestError, args, json, upload};
+use records::record::{Labels, RestoreMode, StatedRequest};
 use serde_json::Value;
 
-use crate::coerce::{self, Mismatch};
-use crate::error::RestError;
-use crate::query::Query;
-use crate::run_request::{
-    RestoreMode, Route, RunRequest, bad_job_id, bad_restore_mode, one_of, reject_unknown, savepoint_path,
-    trim_all,
+use super::fields::{
+    Fields, Route, one_of, parse_job_id, parse_restore_mode, reject_unknown, savepoint_path, trim_all,
 };
-use crate::{args, job_id, json, upload};
+use super::options;
+use crate::error::bad_request;
 
-impl RunRequest {
-    /// Parses the fields from query parameters.
-    pub fn from_query(route: Route, query: &Query) -> Result<Self, RestError> {
-        if route == Route::RunAsync {
-            reject_unknown("query parameter", query.names())?;
-        }
-        let common = Self {
-            entry_class: entry_class_of(route, query)?,
-            program_args: program_args_of(route, query)?,
-            parallelism: parallelism_of(route, query)?,
-            allow_non_restored_state: allow_non_restored_state_of(route, query)?,
-            savepoint_path: savepoint_path(route, query.get("savepointPath"))?,
-            ..Self::default()
-        };
-        if route == Route::JarsRun {
-            return Ok(common);
-        }
-        Ok(Self {
-            flink_configuration: flink_configuration_of(query)?,
-            job_id: job_id_of(query)?,
-            restore_mode: restore_mode_of(query)?,
-            trigger_id: owned(query.get("triggerId").map(str::trim)),
-            jar_id: owned(query.trimmed("jarId").map(upload::jar_id)),
-            packages: one_of([
-                ("packages", list_of(query, "packages")?.map(trim_all)),
-                ("classPaths", list_of(query, "classPaths")?.map(trim_all)),
-            ])?,
-            ..common
-        })
+/// Parses decoded query parameters. Only `label` may be repeated with different values.
+pub(super) fn read(route: Route, pairs: Vec<(String, String)>) -> Result<Fields, RestError> {
+    let (labels, others): (Vec<_>, Vec<_>) = pairs.into_iter().partition(|(name, _)| name == "label");
+    let labels: Vec<_> = labels.into_iter().map(|(_, item)| item).collect();
+    let query = &Query::of_pairs(others)?;
+    if route == Route::RunAsync {
+        reject_unknown("query parameter", query.names())?;
     }
+
+    let mut stated = StatedRequest {
+        entry_class: entry_class_of(route, query)?,
+        program_args: program_args_of(route, query)?,
+        ..StatedRequest::default()
+    };
+    let parallelism = parallelism_of(route, query)?;
+    stated.allow_non_restored_state = allow_non_restored_state_of(route, query)?;
+    stated.savepoint_path = savepoint_path(route, query.get("savepointPath"))?;
+    let mut trigger_id = None;
+    if route == Route::RunAsync {
+        stated.flink_configuration = map_of(query, "flinkConfiguration")?;
+        stated.job_id = query.trimmed("jobId").map(|text| parse_job_id(route, text)).transpose()?;
+        stated.restore_mode = restore_mode_of(query)?;
+        trigger_id = owned(query.get("triggerId").map(str::trim));
+        stated.jar_id = owned(query.trimmed("jarId").map(upload::jar_id));
+        stated.packages = one_of([
+            ("packages", list_of(query, "packages")?.map(trim_all)),
+            ("classPaths", list_of(query, "classPaths")?.map(trim_all)),
+        ])?;
+    }
+    let options = options::read(labels_of(query, &labels)?, &|name| query.trimmed(name).map(Value::from))?;
+    Ok(Fields { trigger_id, parallelism, stated, options })
+}
+
+/// Joins the `KEY=VALUE` items of the parameter `label` with the JSON object of the parameter `labels`.
+fn labels_of(query: &Query, items: &[String]) -> Result<BTreeMap<String, String>, RestError> {
+    let single = Labels::parse(items).map_err(|error| bad_request(error.text))?;
+    let object = map_of(query, "labels")?.unwrap_or_default();
+    let labels = Labels::new(single.as_map().iter().chain(&object));
+    labels.map(Into::into).map_err(|error| bad_request(error.text))
 }
 
 fn owned(text: Option<&str>) -> Option<String> {
@@ -81,9 +90,9 @@ fn list_of(query: &Query, name: &str) -> Result<Option<Vec<String>>, RestError> 
     }
 }
 
-fn flink_configuration_of(query: &Query) -> Result<Option<BTreeMap<String, String>>, RestError> {
-    const NAME: &str = "flinkConfiguration";
-    query.trimmed(NAME).map_or(Ok(None), |text| json_of(NAME, text, coerce::string_map))
+/// Parses a parameter whose value is a JSON object.
+fn map_of(query: &Query, name: &str) -> Result<Option<BTreeMap<String, String>>, RestError> {
+    query.trimmed(name).map_or(Ok(None), |text| json_of(name, text, coerce::string_map))
 }
 
 /// Skips what may precede JSON that was read from a file: a byte order mark and white space.
@@ -92,12 +101,12 @@ fn json_start(text: &str) -> &str {
 }
 
 /// Parses a parameter whose value is JSON.
-pub(crate) fn json_of<T>(
+fn json_of<T>(
     name: &str,
     text: &str,
     coerce: fn(&Value) -> Result<Option<T>, Mismatch>,
 ) -> Result<Option<T>, RestError> {
-    let bad = |reason: String| RestError::new(StatusCode::BAD_REQUEST, format!("{name}: {reason}"));
+    let bad = |reason: String| bad_request(format!("{name}: {reason}"));
     let value = json::with_literal_numbers(json_start(text).as_bytes());
     let value = value.map_err(|error| bad(format!("invalid JSON: {error}")))?;
     coerce(&value)
@@ -108,9 +117,7 @@ pub(crate) fn json_of<T>(
 fn bad_parameter(route: Route, name: &str, expected: &str, found: &str) -> RestError {
     match route {
         Route::JarsRun => RestError::bad_query_parameter(name, found),
-        Route::RunAsync => {
-            RestError::new(StatusCode::BAD_REQUEST, format!("{name}: expected {expected}, found \"{found}\""))
-        }
+        Route::RunAsync => bad_request(format!("{name}: expected {expected}, found \"{found}\"")),
     }
 }
 
@@ -132,16 +139,10 @@ fn allow_non_restored_state_of(route: Route, query: &Query) -> Result<Option<boo
     }
 }
 
-fn job_id_of(query: &Query) -> Result<Option<String>, RestError> {
-    let Some(text) = query.trimmed("jobId") else { return Ok(None) };
-    job_id::parse(text).map(Some).ok_or_else(|| bad_job_id(text))
-}
-
 fn restore_mode_of(query: &Query) -> Result<Option<RestoreMode>, RestError> {
     let mode = |name: &'static str| {
-        let Some(text) = query.trimmed(name) else { return Ok((name, None)) };
-        let rejection = || RestError::new(StatusCode::BAD_REQUEST, bad_restore_mode(name, text));
-        RestoreMode::parse(text).map(|mode| (name, Some(mode))).ok_or_else(rejection)
+        let mode = query.trimmed(name).map(|text| parse_restore_mode(name, text)).transpose();
+        mode.map(|mode| (name, mode)).map_err(bad_request)
     };
     one_of([mode("claimMode")?, mode("restoreMode")?])
 }
