@@ -168,6 +168,8 @@ function runRequest(form) {
     return value === defaultValue ? (unchanged ?? undefined) : parse(value);
   };
   return {
+    // "Run again" keeps the options that the form has no field for. Each field below replaces its option, even if it is empty.
+    ...original.options,
     triggerId: text("triggerId") ?? "",
     programArgsList: edited("arguments", original.programArgsList, splitArguments),
     packages: text("packages")?.split(/[\s,]+/).filter(Boolean),

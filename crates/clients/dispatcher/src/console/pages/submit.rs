@@ -94,10 +94,11 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
     let jar = jars.iter().find(|(key, _)| stated.jar_id.as_ref() == Some(&key.jar));
     let team = draft.team(&context, &view, jar.map(|(_, jar)| &jar.value))?;
     // Text fields lose details such as line breaks in values, so the script sends these for unchanged fields.
+    // It also sends the options for which the form has no field.
     let original = json!({
         "programArgsList": stated.program_args, "flinkConfiguration": stated.flink_configuration, "labels": draft.options.labels,
         "restoreMode": stated.restore_mode, "allowNonRestoredState": stated.allow_non_restored_state,
-        "jar": draft.earlier_jar(&context),
+        "jar": draft.earlier_jar(&context), "options": draft.options.stated(),
     });
     let content = html! {
         @if let Some(repeat) = &draft.source { (repeat_parts::missing(repeat)) (repeat_parts::outside_schedule(&context, repeat)) }

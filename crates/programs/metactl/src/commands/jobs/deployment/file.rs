@@ -140,6 +140,21 @@ mod tests {
         assert_eq!(json!(parse(&format!("name: a\nrun: {{jar: JAR}}\n{lines}")).unwrap().settings), settings);
     }
 
+    /// The test lists no option, so it also covers a new one.
+    #[test]
+    fn a_file_can_state_every_option_of_a_run() {
+        for option in records::record::RunOptions::definitions() {
+            let (value, wanted) = records::testing::option_example(option);
+            let file = parse(&format!("name: a\nrun:\n  jar: JAR\n  {}: {value}\n", option.key)).unwrap();
+            if option.name == "files" {
+                // Local files become packages later.
+                assert_eq!(file.files.len(), 1);
+            } else {
+                assert_eq!(file.run.options, wanted, "{}", option.key);
+            }
+        }
+    }
+
     #[test]
     fn a_value_reaches_flink_as_the_same_value() {
         for (value, text) in [
@@ -195,6 +210,12 @@ mod tests {
             ("  jar: JAR", "d.yaml:4: the key jar is repeated"),
             ("  classpath: [lib.jar]", "d.yaml:4: classpath: there is no file lib.jar"),
             ("  priority: 101", "d.yaml:4: priority: expected 1 to 100"),
+            ("  priority: high", "d.yaml:4: priority: expected a whole number above 0"),
+            ("  standby: -1", "d.yaml:4: standby: expected a whole number"),
+            ("  mode: local", "d.yaml:4: mode: expected session or application"),
+            ("  time-limit: soon", "d.yaml:4: time-limit: expected a duration"),
+            ("  flink-version: 2", "d.yaml:4: flink-version: expected two numbers"),
+            ("  timelimit: 1h", "d.yaml:4: unknown key \"timelimit\"; did you mean time-limit?"),
             ("savepoint-keep: 41", "d.yaml:4: savepoint-keep: expected 1 to 40"),
             ("autoscale:", "d.yaml:4: autoscale: set max-parallelism"),
             ("autoscale: true", "d.yaml:4: autoscale: expected a mapping"),

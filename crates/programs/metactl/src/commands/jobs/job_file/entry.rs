@@ -5,8 +5,8 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use syntax::yaml::{Node, Pair};
 use flink_api::spelling::nearest;
+use syntax::yaml::{Node, Pair};
 
 use super::flink_list;
 use crate::exit::Failure;

@@ -7,8 +7,9 @@ mod text;
 use std::path::{Path, PathBuf};
 
 use records::Rejection;
-use records::record::ENV_PREFIX;
+use records::record::{ENV_PREFIX, OptionDefinition, OptionKind, RunOptions};
 use rest_types::RunRequest;
+use serde_json::json;
 use syntax::yaml::Pair;
 
 pub(crate) use self::entry::Entry;
@@ -16,29 +17,18 @@ pub(crate) use self::text::{documents, read_text};
 use crate::client::packages::Input;
 use crate::exit::Failure;
 
-const RUN_KEYS: [&str; 22] = [
+/// The keys of `run` besides those of the [`RunOptions`].
+const RUN_KEYS: [&str; 10] = [
     "engine",
-    "mode",
-    "flink-version",
-    "standby",
     "jar",
     "class",
     "args",
     "parallelism",
     "classpath",
-    "files",
     "savepoint",
     "allow-non-restored-state",
     "config",
     "env",
-    "labels",
-    "memory",
-    "cpus",
-    "time-limit",
-    "require",
-    "priority",
-    "secret-env",
-    "secret-files",
 ];
 
 /// The keys of one kind of file, besides `name`, `team` and `run`.
@@ -130,7 +120,7 @@ impl<S: Settings> JobFile<S> {
             key if let Some(advice) = S::unsupported(key) => {
                 Err(entry.at_line(format_args!("unknown key {key:?}; {advice}")))
             }
-            _ => Err(entry.unknown(S::KEYS, &RUN_KEYS, "indent it below run")),
+            _ => Err(entry.unknown(S::KEYS, &run_keys(), "indent it below run")),
         }
     }
 
@@ -175,29 +165,36 @@ impl<S: Settings> JobFile<S> {
                 entry,
                 entry.map()?.into_iter().map(|(name, value)| (format!("{ENV_PREFIX}{name}"), value)),
             )?,
-            "mode" => run.options.mode = Some(entry.parsed()?),
-            "flink-version" => run.options.flink_version = Some(entry.text()?),
-            "standby" => {
-                let count = entry.text()?.parse().map_err(|_| entry.error("expected a whole number"))?;
-                run.options.standby = Some(count);
+            key if let Some(option) = RunOptions::definitions().iter().find(|option| option.key == key) => {
+                set_option(&mut run.options, option, entry)?;
             }
-            "labels" => run.options.labels = entry.map()?,
-            "memory" => run.options.memory = Some(entry.parsed()?),
-            "cpus" => run.options.cpus = Some(entry.parsed()?),
-            "time-limit" => run.options.time_limit = Some(entry.parsed()?),
-            "require" => run.options.require = entry.map()?,
-            "priority" => run.options.priority = Some(entry.count()?),
-            "secret-env" => run.options.secret_env = entry.map()?,
-            "secret-files" => run.options.secret_files = entry.map()?,
-            _ => return Err(entry.unknown(&RUN_KEYS, S::KEYS, "it belongs at the top level")),
+            _ => return Err(entry.unknown(&run_keys(), S::KEYS, "it belongs at the top level")),
         }
-        run.options = run
-            .options
-            .clone()
-            .validated()
-            .map_err(|error| entry.at_line(error.to_string().replace("flinkVersion", "flink-version")))?;
         Ok(())
     }
+}
+
+/// Returns all keys of `run`.
+fn run_keys() -> Vec<&'static str> {
+    RUN_KEYS.into_iter().chain(RunOptions::definitions().iter().map(|option| option.key.as_str())).collect()
+}
+
+/// Sets an option as its definition describes it, and checks its limits.
+fn set_option(options: &mut RunOptions, option: &OptionDefinition, entry: &Entry<'_>) -> Result<(), Failure> {
+    let value = match option.kind {
+        OptionKind::WholeNumber if option.name == "priority" => json!(entry.count()?),
+        OptionKind::Text | OptionKind::WholeNumber | OptionKind::Boolean => json!(entry.text()?),
+        OptionKind::List => json!(entry.list()?),
+        OptionKind::Map => json!(entry.map()?),
+    };
+    options.set(option, value).map_err(|reason| entry.error(reason))?;
+    // The error of a limit starts with the option's JSON name. A file shows its own key instead, except for `timeLimit`.
+    let in_file = |text: String| match text.strip_prefix(&option.name) {
+        Some(reason) if option.name != "timeLimit" => format!("{}{reason}", option.key),
+        _ => text,
+    };
+    *options = options.clone().validated().map_err(|error| entry.at_line(in_file(error.text)))?;
+    Ok(())
 }
 
 /// Returns the paths that a document names in `files` and `classpath`, even if it has an error elsewhere.

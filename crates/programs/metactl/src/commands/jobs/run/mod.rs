@@ -3,6 +3,7 @@
 mod arguments;
 mod cancel;
 mod delete;
+mod derived_flags;
 mod list;
 mod options;
 mod progress;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use clap::Args;
 use records::record::{Cpus, Labels, Memory, Mode, RunOptions, TimeLimit};
 
+use super::derived_flags::DerivedFlags;
 use crate::exit::Failure;
 
 /// The flags that are fields of [`RunOptions`].
@@ -44,6 +45,8 @@ pub(crate) struct Options {
     /// Put a secret's value in a file in the working directory of main(). May be repeated.
     #[arg(long, value_name = "FILE=SECRET")]
     secret_file: Vec<String>,
+    #[command(flatten)]
+    derived: DerivedFlags,
 }
 
 impl Options {
@@ -57,6 +60,7 @@ impl Options {
         options.require = Labels::of_field("require", Labels::split("require", &self.require)?)?.into();
         options.secret_env = references("--secret-env", "VAR", &self.secret_env)?;
         options.secret_files = references("--secret-file", "FILE", &self.secret_file)?;
+        self.derived.apply(&mut options)?;
         Ok(options.validated()?)
     }
 }
