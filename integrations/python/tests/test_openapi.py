@@ -108,10 +108,12 @@ def test_a_spec_can_set_every_field_of_a_run_request():
     choices = {"engine": "flink", "mode": "application", "restore_mode": "CLAIM", "allow_non_restored_state": False}
     lists = {"args": ["a"], "packages": ["p"], "files": ["f"]}
     spec = RunSpec(parallelism=1, cpus=0.5, priority=1, standby=1, **lists, **text, **maps, **choices)
-    assert spec.model_fields_set == RunSpec.model_fields.keys() - {"jar"}
+    assert spec.model_fields_set == RunSpec.model_fields.keys() - {"jar", "options"}
     contract.check_body(spec.body(), SCHEMAS["RunRequest"])
     aliases = {"claimMode", "classPaths", "programArgs"}
-    assert spec.body().keys() | aliases | {"triggerId"} == resolved(SCHEMAS["RunRequest"])["properties"].keys()
+    # An option of a run needs no field, because `options` carries it.
+    others = aliases | {"triggerId"} | SCHEMAS["RunOptions"]["properties"].keys()
+    assert spec.body().keys() | others == resolved(SCHEMAS["RunRequest"])["properties"].keys()
     assert spec.body()["flinkConfiguration"] == {"a": "b", "containerized.master.env.a": "b", "engine": "flink"}
 
 

@@ -69,3 +69,9 @@ def test_another_setting_is_rejected_without_its_value(value):
     with pytest.raises(ValueError, match=r"(?s)1 validation error.*config\.key.*or a list of those") as raised:
         RunSpec(jar="a", config={"key": value})
     assert "hidden" not in str(raised.value)
+
+
+def test_an_option_without_a_field_is_sent_as_it_is():
+    spec = RunSpec(jar="a", priority=7, options={"diskSpace": "1GiB", "zones": ["a"], "standby": 0, "priority": 1})
+    assert spec.body() == {"diskSpace": "1GiB", "zones": ["a"], "standby": 0, "priority": 7}
+    assert RunSpec(**spec.model_dump(exclude_defaults=True)).body() == spec.body()

@@ -110,6 +110,8 @@ class RunSpec(BaseModel):
     restore_mode: Literal["CLAIM", "NO_CLAIM", "LEGACY"] | None = None
     allow_non_restored_state: bool | None = None
     job_id: _Text | None = None
+    options: Mapping[str, Any] = {}
+    """Options that have no field above, by their names in the REST API. The server rejects a name that it does not know."""
 
     @model_validator(mode="after")
     def _has_one_jar(self) -> Self:
@@ -125,12 +127,12 @@ class RunSpec(BaseModel):
 
     def body(self) -> dict[str, Any]:
         """Returns the JSON of a run request."""
-        values = {name: value for name, value in self if name not in ("jar", "engine", "env")}
+        values = {name: value for name, value in self if name not in ("jar", "engine", "env", "options")}
         variables = {_ENV_PREFIX + name: value for name, value in self.env.items()}
         settings = {key: _setting_text(value) for key, value in self.config.items()}
         values["config"] = {**settings, **variables, **({"engine": self.engine} if self.engine else {})}
         values["time_limit"] = duration_text(self.time_limit)
-        return {
+        return dict(self.options) | {
             RunSpec.model_fields[name].serialization_alias or to_camel(name): value
             for name, value in values.items()
             if value not in (None, (), [], {})
