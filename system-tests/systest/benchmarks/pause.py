@@ -12,28 +12,11 @@ from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
-from systest.harness.checks import until
 from systest.harness.flink import compile_jobs
-from systest.harness.own_faults import check_logs
 from systest.harness.paths import make_empty, path_arguments
-from systest.harness.processes import Command, Settings, free_port, launch, set_flags
-from systest.harness.rest import http_request
 from systest.harness.session import SessionCluster
+from systest.harness.standalone import Standalone
 from systest.harness.tally import Tally
-
-
-def start_standalone(stack: ExitStack, program: Path, flink: SessionCluster, scratch: Path, more: Settings) -> Command:
-    """Starts all roles in one process, which is unsecured like the Flink it is compared with. Returns metactl's command for it."""
-    scratch.mkdir(exist_ok=True)
-    listeners = {f"listen.{port}": f"127.0.0.1:{free_port()}" for port in ("client", "peer", "node", "rest")}
-    settings = {"data-dir": scratch / "data", "engine": "flink", "engine.flink.rest": flink.url, **listeners, **more}
-    log = scratch / "metastored.log"
-    stack.callback(check_logs, [log])
-    process = launch(stack, [str(program), "standalone", *set_flags(settings)], log)
-    stack.callback(process.wait)
-    stack.callback(process.terminate)
-    until("the dispatcher serves", lambda: http_request(f"http://{listeners['listen.rest']}/overview")[0] == 200)
-    return [program.with_name("metactl"), "--endpoints", listeners["listen.client"]]
 
 
 def by_hand(flink: SessionCluster, tally: Tally) -> Iterator[None]:
@@ -63,8 +46,8 @@ def main() -> None:
     jars = compile_jobs(home, scratch)
     with ExitStack() as stack:
         flink = SessionCluster(stack, home, scratch)
-        with_client = start_standalone(stack, program, flink, scratch, {"engine.flink.home": home})
-        without = start_standalone(stack, program, flink, scratch / "without", {})
+        with_client = Standalone(stack, program, flink, scratch, {"engine.flink.home": home}).admin_command
+        without = Standalone(stack, program, flink, scratch / "without", {}).admin_command
         commands = {"by-hand": with_client, "flink-client": with_client, "jobmanager": without}
         tallies = [Tally(command, jars["Tally"], name) for name, command in commands.items()]
         upgraders = [by_hand(flink, tallies[0]), *map(deployed, tallies[1:])]

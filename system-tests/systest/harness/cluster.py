@@ -10,7 +10,8 @@ from systest.harness.checks import check_quietly, until
 from systest.harness.own_faults import check_logs
 from systest.harness.paths import ROOT
 from systest.harness.processes import Command, Settings, set_flags
-from systest.harness.rest import FORM, PLAIN, http_request, jar_form, tls_opener
+from systest.harness.rest import PLAIN, http_request, tls_opener
+from systest.harness.rest_client import RestClient
 from systest.harness.session import SessionCluster
 
 SHORT_LEASE = {"node.lease": "3s", "node.keep-alive": "500ms", "node.lease.margin": "500ms"}
@@ -56,6 +57,8 @@ class Cluster:
         else:
             self.admin_command = [self.metactl, "--context", self.context]
             self._opener = tls_opener(self.ca, self.context.parent)
+        # The administrator's client of each dispatcher.
+        self.clients = [RestClient(url, self._opener) for url in self.dispatchers]
 
     @property
     def context(self) -> Path:
@@ -93,15 +96,11 @@ class Cluster:
 
     def request(self, path: str, method: str = "GET", body: bytes | None = None) -> tuple[int | None, Any]:
         """Calls the first dispatcher as the administrator."""
-        return http_request(self.url + path, method, body, opener=self._opener)
+        return self.clients[0].request(path, method, body)
 
     def upload(self, jar: Path) -> str:
         """Returns the id of the uploaded JAR."""
-        def send() -> Any:
-            status, response = http_request(f"{self.url}/jars/upload", "POST", jar_form(jar), FORM, self._opener)
-            return None if status == 503 else response
-
-        return Path(until("an upload", send)["filename"]).name
+        return self.clients[0].upload(jar)
 
     def _stop(self) -> None:
         self._script("stop")

@@ -40,11 +40,11 @@ def decode_body(body: bytes) -> Any:
 
 
 def http_request(url: str, method: str = "GET", body: bytes | None = None, content_type: str = JSON,
-                 opener: OpenerDirector = PLAIN) -> tuple[int | None, Any]:
+                 opener: OpenerDirector = PLAIN, timeout: float = TIMEOUT_SECONDS) -> tuple[int | None, Any]:
     """Returns the status and the decoded body. Both are None if the server does not respond."""
     request = Request(url, data=body, method=method, headers={"Content-Type": content_type})
     try:
-        with opener.open(request, timeout=TIMEOUT_SECONDS) as response:
+        with opener.open(request, timeout=timeout) as response:
             return response.status, decode_body(response.read())
     except HTTPError as error:
         return error.code, decode_body(error.read())

@@ -79,7 +79,11 @@ class SessionCluster:
         return (self.scratch / f"{name}.out").read_bytes()[self.log_offsets[name]:]
 
     def leader(self) -> str:
-        return next(name for name in self.ports if name in self.processes and ELECTED in self.output(name))
+        """Waits until a JobManager is elected, and returns its name."""
+        def find() -> str | None:
+            return next((name for name in self.ports if name in self.processes and ELECTED in self.output(name)), None)
+
+        return until("a JobManager leads", find)
 
     def jobs(self) -> dict[str, str]:
         for url in self.urls:

@@ -8,14 +8,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 
-use super::{Conformance, Outcome, clean_up, on_path, output_dir, python_module, system_tests};
+use super::{Conformance, Outcome, clean_up, on_path, output_dir, python_module};
 use crate::shipped::prebuilt_or_debug as binaries;
 use crate::{flink_plugin, tools};
 
 /// The releases on which all campaigns run: the newest of each major version.
 pub(crate) const VERSIONS: [&str; 2] = ["1.20.5", "2.3.0"];
 
-/// The number of rounds of `rounds.py`, each of which kills a process.
+/// The number of rounds of the campaign `kills`, each of which kills a process.
 const KILL_ROUNDS: &str = "8";
 /// The number of rounds of the campaign `recovery` on each version, each with a random configuration.
 const RECOVERY_ROUNDS: &str = "8";
@@ -27,7 +27,8 @@ const MANUAL_DRY_RUN: (&str, &[&str]) = ("campaigns.flink.manual", &["dry-run"])
 
 /// The scripts of the suite `flink`, with their arguments.
 const SCRIPTS: [(&str, &[&str]); 10] = [
-    ("tour.py", &[]),
+    // Each way in which a run ends, and the deaths of Metastore and of the JobManager.
+    ("campaigns.flink.runs", &[]),
     // Every feature of a deployment; then three upgrades, during each of which a process is killed.
     ("campaigns.flink.deployments", &["3"]),
     // Compares a job's metrics with its known rates, and causes each problem that a deployment can report.
@@ -36,14 +37,14 @@ const SCRIPTS: [(&str, &[&str]); 10] = [
     // Parameters, failures of main() and wait reasons, submitted through Flink's CLI and through its REST API.
     ("campaigns.flink.outcomes", &[]),
     // Flink's own clients, against dispatchers that are killed between calls.
-    ("front.py", &[]),
+    ("campaigns.flink.clients", &[]),
     // Flink's command line through a secured cluster.
     ("campaigns.flink.secured", &[]),
     // Compares the dispatcher's responses with those recorded from Flink.
-    ("answers.py", &[]),
-    // Kills a Metastore process in each round; with `--available`, the leading JobManager.
-    ("rounds.py", &[KILL_ROUNDS]),
-    ("rounds.py", &[KILL_ROUNDS, "--available"]),
+    ("campaigns.flink.responses", &[]),
+    // Kills a Metastore process in each round; with `--high-availability`, the leading JobManager.
+    ("campaigns.flink.kills", &[KILL_ROUNDS]),
+    ("campaigns.flink.kills", &[KILL_ROUNDS, "--high-availability"]),
 ];
 
 /// Runs all of [`SCRIPTS`] on each version. The short form runs the first two on the newest, which takes five minutes.
@@ -274,19 +275,13 @@ pub(crate) fn fetch(version: &str) -> anyhow::Result<PathBuf> {
     Ok(home.trim().into())
 }
 
-/// Runs a module of `systest`, or a `.py` file of `flink/`, with the Flink in `home`. Its logs and data stay only after a failure.
+/// Runs a module of `systest` with the Flink in `home`. Its logs and data stay only after a failure.
 pub(crate) fn script(name: &str, home: &Path, binaries: &Path, args: &[&str]) -> anyhow::Result<()> {
     // Each script has its own directory, so that several can run at once.
     let flink = home.file_name().unwrap_or_default().display();
-    let short_name =
-        name.trim_end_matches(".py").trim_start_matches("campaigns.").trim_start_matches("flink.");
+    let short_name = name.trim_start_matches("campaigns.").trim_start_matches("flink.");
     let scratch = output_dir().join(format!("{short_name}-on-{flink}"));
-    let file = system_tests().join("flink").join(name);
-    let mut program = if file.is_file() {
-        tools::program("python3", &[&*file.to_string_lossy()])
-    } else {
-        python_module(name)
-    };
+    let mut program = python_module(name);
     // Some scripts run real-time tests with cargo, and those tests need the optimized build.
     program.envs(tools::OPTIMIZED).arg(home).arg(binaries.join("metastored"));
     tools::run(program.arg(&scratch).args(args))?;
