@@ -32,7 +32,7 @@ pub(crate) async fn json_body(request: Request) -> Result<Bytes, RestError> {
     Ok(text_body(request, MAX_JSON_BYTES, "the body").await?.into())
 }
 
-/// Reads a text body of at most `limit` bytes, in any Unicode encoding. Errors call it `what`.
+/// Reads a text body of at most `limit` bytes, in UTF-8 or in UTF-16 with a byte order mark. Errors call it `what`.
 pub(crate) async fn text_body(request: Request, limit: usize, what: &str) -> Result<String, RestError> {
     decode(&binary_body(request, limit, what).await?, what)
 }

@@ -58,7 +58,7 @@ fn is_deleted(error: &io::Error) -> bool {
 /// keeps a first lookup out of the timeout that follows. An endpoint is `HOST:PORT` or a URL.
 pub async fn prefetch(endpoints: impl IntoIterator<Item = impl AsRef<str>>) {
     let mut lookups = JoinSet::new();
-    for host in endpoints.into_iter().map(|endpoint| host_of(endpoint.as_ref()).map(str::to_owned)) {
+    for host in endpoints.into_iter().map(|endpoint| host_of(endpoint.as_ref())) {
         let Some(host) = host else { return };
         lookups.spawn(async move { resolve(&host, 0).await.is_ok() });
     }
@@ -66,12 +66,11 @@ pub async fn prefetch(endpoints: impl IntoIterator<Item = impl AsRef<str>>) {
 }
 
 /// Returns `None` if the endpoint needs no lookup.
-fn host_of(endpoint: &str) -> Option<&str> {
-    let (scheme, rest) = endpoint.split_once("://").unwrap_or(("", endpoint));
-    let authority = rest.split('/').next()?.rsplit('@').next()?;
-    let host = authority.split(':').next()?;
-    let is_socket = scheme.starts_with("unix") || matches!(host, "unix" | "unixs");
-    (!is_socket && !host.starts_with('[') && host.parse::<IpAddr>().is_err()).then_some(host)
+fn host_of(endpoint: &str) -> Option<String> {
+    let uri: http::Uri = endpoint.parse().ok()?;
+    let host = uri.host()?;
+    let is_socket = matches!(uri.scheme_str().unwrap_or(host), "unix" | "unixs");
+    (!is_socket && !host.starts_with('[') && host.parse::<IpAddr>().is_err()).then(|| host.to_owned())
 }
 
 /// Connects to `HOST:PORT`, at the first of the host's addresses that accepts.
@@ -302,7 +301,7 @@ mod tests {
     #[test]
     fn only_an_endpoint_with_a_name_is_prefetched() {
         for endpoint in ["a.test:1", "https://a.test", "http://user:secret@a.test:1/b:c"] {
-            assert_eq!(host_of(endpoint), Some("a.test"));
+            assert_eq!(host_of(endpoint).as_deref(), Some("a.test"));
         }
         for endpoint in ["10.0.0.1:1", "https://[::1]:1", "unix://a.test:1", "unixs:a.sock"] {
             assert_eq!(host_of(endpoint), None);

@@ -16,6 +16,7 @@ use axum::response::{IntoResponse as _, Response};
 use http::header::{self, HeaderMap, HeaderValue};
 use http::{Method, StatusCode, Version};
 use tower::{Service, ServiceExt as _};
+use url::{Position, Url};
 
 use crate::audit::Audit;
 use crate::config::ConfigError;
@@ -203,11 +204,10 @@ impl Verdict {
 
 /// Returns `scheme://host[:port]` as a browser writes it.
 fn normal_origin(text: &str) -> Option<String> {
-    let text = text.trim().trim_end_matches('/').to_ascii_lowercase();
-    let (scheme, authority) = text.split_once("://")?;
-    let default_port = if scheme == "https" { ":443" } else { ":80" };
-    let is_valid = !authority.is_empty() && !authority.contains(['/', '?', '#', '@', '*', ' ']);
-    is_valid.then(|| format!("{scheme}://{}", authority.strip_suffix(default_port).unwrap_or(authority)))
+    let url = Url::parse(&text.trim().trim_end_matches('/').to_ascii_lowercase()).ok()?;
+    let origin = &url[..Position::AfterPort];
+    let is_whole = url.as_str().trim_end_matches('/') == origin;
+    (url.has_host() && is_whole && !origin.contains(['@', '*'])).then(|| origin.to_owned())
 }
 
 /// Returns the host of a URL or of `HOST[:PORT]`, in lower case, without brackets or a trailing dot.

@@ -277,8 +277,8 @@ fn a_loosely_written_value_equals_its_canonical_form_in_every_source() {
 #[test]
 fn byte_order_marks_line_endings_and_utf16_do_not_change_the_config() {
     let expected = settings(&from_file(&file("a.text = 'é'")));
-    // U+FEFF is the byte order mark, and U+00A0 a no-break space. The empty `dir` equals its default.
-    let text = "\u{FEFF}# comment\r\n[a]\r\n\u{A0}text = 'é '\u{A0}\r\ndir = ''\r\n";
+    // U+FEFF is the byte order mark. The empty `dir` equals its default.
+    let text = "\u{FEFF}# comment\r\n[a]\r\ntext = 'é '\r\ndir = ''\r\n";
     let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
     let only_carriage_returns = text.replace('\n', "");
     for bytes in [text.as_bytes(), &utf16, only_carriage_returns.as_bytes()] {
@@ -290,6 +290,24 @@ fn byte_order_marks_line_endings_and_utf16_do_not_change_the_config() {
     assert_eq!(settings(&from_file(&file("[a]\n#text = 'x'"))), TypedConfig::default().settings());
     let error = load::<TypedConfig>(&from_file(&file("a.text = “x”"))).unwrap_err().to_string();
     assert!(error.contains("U+201C, replace it with an ASCII quote"), "{error}");
+}
+
+#[test]
+fn a_file_is_not_repaired_and_its_error_names_the_cause() {
+    let cases: [(&[u8], &str); 6] = [
+        ("[a]\n\u{A0}text = 'x'".as_bytes(), "U+00A0, replace it with an ASCII space"),
+        ("[a]\n\u{FEFF}text = 'x'".as_bytes(), "U+FEFF"),
+        ("a.text = '\u{FEFF}x'".as_bytes(), "remove the byte order mark"),
+        (b"[a]\ntext = '\xE9'", "line 2 is not valid UTF-8; save the text as UTF-8"),
+        (b"[\0a\0]\0", "UTF-16 without a byte order mark; save the text as UTF-8"),
+        (b"\xFF\xFE\0\0#\0\0\0", "UTF-32"),
+    ];
+    for (bytes, cause) in cases {
+        let saved = file("");
+        std::fs::write(&saved, bytes).unwrap();
+        let error = load::<TypedConfig>(&from_file(&saved)).unwrap_err().to_string();
+        assert!(error.contains(cause), "{error}");
+    }
 }
 
 #[test]

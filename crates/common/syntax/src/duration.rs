@@ -1,11 +1,11 @@
 //! Parses the durations that users write in config values, job files, `metactl` flags and REST parameters.
 //!
-//! Two other syntaxes are fixed by compatibility and have their own parsers: Go's for etcd's flags, and Flink's for
-//! restart strategies, in which a number alone is milliseconds.
+//! Flink's settings differ in one rule: a number alone is milliseconds. etcd's flags have Go's syntax and their own parser.
 
 use std::time::Duration;
 
-use humantime::DurationError as Humantime;
+use jiff::fmt::friendly::SpanParser;
+use jiff::{Span, SpanRelativeTo};
 
 /// Why a text is not a duration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -13,8 +13,8 @@ pub enum DurationError {
     /// A number or a unit is missing or malformed.
     #[error("expected a number and a unit (ms, s, m, h, d), such as 500ms, 5s, 1h30m or 7d")]
     Syntax,
-    /// The value does not fit in a [`Duration`].
-    #[error("the value is too large")]
+    /// The value does not fit in a [`Duration`], or has more than nine decimal places.
+    #[error("the value is too large, or has too many digits")]
     Overflow,
     /// The value has a fraction that cannot be represented exactly.
     #[error("the fraction is too precise; use a whole number of a smaller unit, down to ms")]
@@ -26,22 +26,19 @@ pub enum DurationError {
 ///
 /// The result is always a whole number of milliseconds, which is how durations are printed and stored.
 pub fn parse(text: &str) -> Result<Duration, DurationError> {
-    let terms = iso_terms(text.trim());
-    let mut rest = terms.as_deref().unwrap_or(text.trim());
-    if rest == "0" {
-        return Ok(Duration::ZERO);
+    let value = if text.trim() == "0" { Duration::ZERO } else { exact(text.trim())? };
+    if value.subsec_nanos().is_multiple_of(1_000_000) { Ok(value) } else { Err(DurationError::Precision) }
+}
+
+/// Parses the value of one of Flink's settings into milliseconds, and rounds down.
+///
+/// Besides the forms of [`parse`], a number alone is milliseconds and `M` is a minute, as in Flink.
+pub fn flink_millis(text: &str) -> Option<u64> {
+    let text = text.trim().to_ascii_lowercase();
+    if text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return text.parse().ok();
     }
-    // humantime can add the terms itself, but it panics if a carry overflows the seconds.
-    let mut total = Duration::ZERO;
-    loop {
-        let (number, tail) = rest.split_at(rest.find(char::is_alphabetic).ok_or(DurationError::Syntax)?);
-        let (unit, tail) = tail.split_at(tail.find(|c: char| !c.is_alphabetic()).unwrap_or(tail.len()));
-        total = total.checked_add(term(number.trim(), unit)?).ok_or(DurationError::Overflow)?;
-        if tail.is_empty() {
-            return Ok(total);
-        }
-        rest = tail;
-    }
+    exact(&text).ok()?.as_millis().try_into().ok()
 }
 
 /// Formats a duration in the largest unit that divides its milliseconds, such as `90m`.
@@ -51,47 +48,37 @@ pub fn format(duration: Duration) -> String {
     crate::size::in_largest_unit(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX), &MILLIS)
 }
 
-/// Rewrites ISO 8601's `P1DT30M` as `1d30m`. Before the `T`, an `M` would be a month.
-fn iso_terms(text: &str) -> Option<String> {
-    let text = text.strip_prefix(['P', 'p'])?.to_ascii_lowercase();
-    let (days, time) = text.split_once('t').unwrap_or((&text, ""));
-    let has_only_days = days.is_empty() || days.strip_suffix('d')?.parse::<u64>().is_ok();
-    (has_only_days && text.ends_with(['d', 'h', 'm', 's'])).then(|| format!("{days}{time}"))
-}
-
-/// Returns humantime's name of a unit.
-fn short_unit(unit: &str) -> Option<&'static str> {
-    Some(match unit.to_ascii_lowercase().as_str() {
-        "ns" | "nano" | "nanos" | "nanosecond" | "nanoseconds" => "ns",
-        "\u{b5}s" | "micro" | "micros" | "microsecond" | "microseconds" => "us",
-        "ms" | "msec" | "milli" | "millis" | "millisecond" | "milliseconds" => "ms",
-        "s" | "sec" | "secs" | "second" | "seconds" => "s",
-        // `M` is a minute in Flink, and a month elsewhere.
-        "m" | "min" | "mins" | "minute" | "minutes" if unit != "M" => "m",
-        "h" | "hr" | "hrs" | "hour" | "hours" => "h",
-        "d" | "day" | "days" => "d",
-        _ => return None,
-    })
-}
-
-fn term(number: &str, name: &str) -> Result<Duration, DurationError> {
-    // humantime would read `1 5s` as 15 seconds.
-    let unit =
-        short_unit(name).filter(|_| !number.contains(char::is_whitespace)).ok_or(DurationError::Syntax)?;
-    match humantime::parse_duration(&format!("{number}{unit}")) {
-        Ok(value) if value.subsec_nanos().is_multiple_of(1_000_000) => Ok(value),
-        Ok(_) => Err(DurationError::Precision),
-        Err(Humantime::NumberOverflow) => match number.split_once('.') {
-            // humantime reports an inexact fraction as an overflow too.
-            Some((whole, _)) => term(whole, name).and(Err(DurationError::Precision)),
-            // It counts milliseconds in 64-bit nanoseconds, which end after 584 years.
-            None if unit == "ms" => {
-                number.parse().map(Duration::from_millis).or(Err(DurationError::Overflow))
-            }
-            None => Err(DurationError::Overflow),
-        },
-        Err(_) => Err(DurationError::Syntax),
+/// Parses ISO 8601, or adds up terms. jiff gets them one by one, because it allows a fraction only in the last one.
+fn exact(mut text: &str) -> Result<Duration, DurationError> {
+    if text.starts_with(['P', 'p']) {
+        let value = text.parse().and_then(|span: Span| span.to_duration(SpanRelativeTo::days_are_24_hours()));
+        return value.map(|value| value.unsigned_abs()).or(Err(DurationError::Syntax));
     }
+    let mut total = Duration::ZERO;
+    loop {
+        let (number, rest) = text.split_at(text.find(char::is_alphabetic).ok_or(DurationError::Syntax)?);
+        let (unit, rest) = rest.split_at(rest.find(|c: char| !c.is_alphabetic()).unwrap_or(rest.len()));
+        total = total.checked_add(term(number.trim(), unit)?).ok_or(DurationError::Overflow)?;
+        if rest.is_empty() {
+            return Ok(total);
+        }
+        text = rest;
+    }
+}
+
+fn term(number: &str, unit: &str) -> Result<Duration, DurationError> {
+    let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
+    // `1,000s` may be one second or a thousand, and `1M` a minute or a month.
+    if !number.splitn(2, '.').all(is_digits) || unit == "M" {
+        return Err(DurationError::Syntax);
+    }
+    let unit = unit.to_ascii_lowercase();
+    // In jiff, a day has no fixed length.
+    let (unit, factor) = if matches!(&*unit, "d" | "day" | "days") { ("h", 24) } else { (&*unit, 1) };
+    let parse = |number: &str| SpanParser::new().parse_unsigned_duration(format!("{number}{unit}")).ok();
+    // jiff's errors do not tell an unknown unit from a number with too many digits.
+    parse("1").ok_or(DurationError::Syntax)?;
+    parse(number).and_then(|value| value.checked_mul(factor)).ok_or(DurationError::Overflow)
 }
 
 #[cfg(test)]
@@ -117,6 +104,7 @@ mod tests {
             ("1m 30s 5ms", 90_005),
             ("30 min", 1_800_000),
             ("1 Hour 2 SECONDS", 3_602_000),
+            ("30s 1.5m", 120_000),
             ("2000 micros", 2),
             ("PT30M", 1_800_000),
             ("P1DT0.5S", 86_400_500),
@@ -130,8 +118,8 @@ mod tests {
     #[test]
     fn malformed_text_is_a_syntax_error() {
         for text in [
-            "", " ", "5", "s", "-1s", "+1s", "1h30", "1 5s", "1.s", ".5s", "1,5s", "1M", "1w", "5us", "P1M",
-            "PT", "PT0", "1e3s", "5s!",
+            "", " ", "5", "s", "-1s", "+1s", "1h30", "1 5s", "1.s", ".5s", "1,5s", "1M", "1w", "1,000s",
+            "1s ago", "P1M", "PT", "PT0", "1e3s", "5s!",
         ] {
             assert_eq!(parse(text), Err(DurationError::Syntax), "{text:?}");
         }
@@ -143,6 +131,7 @@ mod tests {
             "18446744073709551616ms",
             "18446744073709551616s",
             "18446744073709551615m",
+            "0.0000000001s",
             "99999999999999999999.5d",
             "18446744073709551615s 1000ms",
         ] {
@@ -152,8 +141,71 @@ mod tests {
 
     #[test]
     fn fractions_are_never_rounded() {
-        for text in ["0.5ms", "5µs", "1.0001s", "0.0000000001s", "0.0001h"] {
+        for text in ["0.5ms", "5µs", "5us", "1.0001s", "0.0000001h", "PT0.0001S"] {
             assert_eq!(parse(text), Err(DurationError::Precision), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn durations_are_flinks() {
+        for (text, millis) in [
+            ("10", 10),
+            ("10ms", 10),
+            (" 3 s ", 3000),
+            ("2 Seconds", 2000),
+            ("1m", 60_000),
+            ("1 M", 60_000),
+            ("PT1M", 60_000),
+            ("1 MIN", 60_000),
+            ("2 hours", 7_200_000),
+            ("1d", 86_400_000),
+            ("2500 \u{b5}s", 2),
+            ("3000000 nanos", 3),
+        ] {
+            assert_eq!(flink_millis(text), Some(millis), "{text}");
+        }
+        for text in ["", "s", "-1 s", "+1", "1 s 2", "18446744073709551615 d"] {
+            assert_eq!(flink_millis(text), None, "{text}");
+        }
+    }
+
+    /// Records and `--print-config` hold what [`format`] returns.
+    #[test]
+    fn every_formatted_value_is_read_back() {
+        for unit in [1, 1_000, 60_000, 3_600_000, 86_400_000] {
+            for millis in [0, unit, 90 * unit, u64::MAX / unit * unit] {
+                let value = Duration::from_millis(millis);
+                assert_eq!(parse(&format(value)), Ok(value), "{millis}");
+            }
+        }
+    }
+
+    /// One of each form in the manual, `conf/`, `deploy/` and `examples/`.
+    #[test]
+    fn the_documented_forms_are_read() {
+        for (text, millis) in [
+            ("0", 0),
+            ("0ms", 0),
+            ("500ms", 500),
+            ("500 ms", 500),
+            ("15s", 15_000),
+            ("10 s", 10_000),
+            ("1.5 s", 1_500),
+            ("1m30s", 90_000),
+            ("1m 30s", 90_000),
+            ("90m", 5_400_000),
+            ("5min", 300_000),
+            ("30 min", 1_800_000),
+            ("1 h", 3_600_000),
+            ("1h30m", 5_400_000),
+            ("87600h", 315_360_000_000),
+            ("PT2H", 7_200_000),
+            ("90d", 7_776_000_000),
+            ("7 days", 604_800_000),
+            ("1d 2h 3m 4s", 93_784_000),
+        ] {
+            assert_eq!(parse(text), Ok(Duration::from_millis(millis)), "{text}");
+            assert_eq!(flink_millis(text), Some(millis), "{text}");
         }
     }
 }

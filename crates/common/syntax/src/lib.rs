@@ -1,7 +1,8 @@
-//! Reads the text that users write: files in their encodings, YAML, network addresses, durations and sizes.
+//! Reads and writes the text that users type: encodings, YAML, network addresses, durations, sizes and shell words.
 
 pub mod address;
 pub mod duration;
+pub mod shell;
 pub mod size;
 pub mod text;
 pub mod yaml;

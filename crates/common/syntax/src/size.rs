@@ -38,3 +38,26 @@ pub(crate) fn in_largest_unit(number: u64, units: &[(&str, u64)]) -> String {
         None => number.to_string(),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// One of each form in the manual, `conf/`, `deploy/` and `examples/`.
+    #[test]
+    fn the_documented_forms_are_read() {
+        for (text, bytes) in [
+            ("4096", 4096),
+            ("1536KiB", 1536 << 10),
+            ("64MiB", 64 << 20),
+            ("512m", 512 << 20),
+            ("1g", 1 << 30),
+            ("1 GB", 1 << 30),
+            ("1.5GB", 3 << 29),
+            ("2GiB", 2 << 30),
+            ("16Gi", 16 << 30),
+        ] {
+            assert_eq!(parse(text), Some(bytes), "{text}");
+        }
+    }
+}

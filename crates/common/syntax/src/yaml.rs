@@ -154,6 +154,10 @@ impl<'a> Documents<'a> {
                 return Err(ScanError::new(mark, "a key must be a scalar"));
             };
             let key = crate::text::trim(key).to_owned();
+            // etcd's file may have unknown keys, so this one would be ignored.
+            if key.contains('\u{FEFF}') {
+                return Err(ScanError::new(mark, "a key contains a byte order mark (U+FEFF); remove it"));
+            }
             if self.is_strict && !stated.insert(key.clone()) {
                 return Err(ScanError::new(mark, &format!("the key {key} is repeated")));
             }
@@ -235,6 +239,12 @@ mod tests {
             assert_eq!(value_of_a(Documents::strict(text)).as_deref(), strict, "{text}");
             assert_eq!(value_of_a(Documents::new(text)).unwrap(), in_etcd, "{text}");
         }
+    }
+
+    #[test]
+    fn a_byte_order_mark_between_joined_files_is_rejected() {
+        let error = Documents::new("a: 1\n\u{FEFF}b: 2").next_mapping().err().unwrap();
+        assert!(error.info().contains("byte order mark") && error.marker().line() == 2, "{error}");
     }
 
     #[test]

@@ -14,6 +14,8 @@ const MAX_BYTES: u64 = 8 << 20;
 /// Every DER structure here is a SEQUENCE.
 const DER_SEQUENCE: u8 = 0x30;
 const ENCRYPTED: &str = "the key is encrypted; remove its passphrase with `openssl pkey`";
+const NOT_TEXT: &str = "the file has a NUL character, as in UTF-32 or in UTF-16 without a byte order mark; \
+                        save it as PEM in UTF-8";
 const MALFORMED: &str = "a PEM section is truncated or malformed; copy the file again";
 
 pub(crate) fn read(setting: &Setting) -> Result<Vec<u8>, TlsError> {
@@ -35,7 +37,7 @@ pub(crate) fn sections<T: PemObject>(
     from_der: impl FnOnce(Vec<u8>) -> Option<T>,
 ) -> Result<Vec<T>, String> {
     let text = normalize(bytes);
-    if is_der(bytes, &text) {
+    if is_der(bytes, &text)? {
         return Ok(from_der(bytes.to_vec()).into_iter().collect());
     }
     let text: String = text.split_inclusive('\n').filter(|line| !is_header(line)).collect();
@@ -46,7 +48,7 @@ pub(crate) fn sections<T: PemObject>(
 /// Returns the first intact PEM section whose label ends in `PRIVATE KEY`, or the whole file if it is DER.
 pub(crate) fn key_section(bytes: &[u8]) -> Result<Option<Vec<u8>>, String> {
     let (text, mut problem) = (normalize(bytes), None);
-    if is_der(bytes, &text) {
+    if is_der(bytes, &text)? {
         return Ok(Some(bytes.to_vec()));
     }
     for section in text.split("-----BEGIN ").skip(1) {
@@ -73,8 +75,10 @@ pub(crate) fn key_section(bytes: &[u8]) -> Result<Option<Vec<u8>>, String> {
     problem.map_or(Ok(None), |problem| Err(problem.to_owned()))
 }
 
-fn is_der(bytes: &[u8], text: &str) -> bool {
-    !text.contains("-----BEGIN") && bytes.first() == Some(&DER_SEQUENCE)
+/// Tells DER from PEM. Fails if the file is neither DER nor text, so that none of its sections is skipped unnoticed.
+fn is_der(bytes: &[u8], text: &str) -> Result<bool, String> {
+    let is_der = !text.contains("-----BEGIN") && bytes.first() == Some(&DER_SEQUENCE);
+    if !is_der && text.contains('\0') { Err(NOT_TEXT.to_owned()) } else { Ok(is_der) }
 }
 
 /// Whether the line is like `Comment: text`, which may precede the data of a section.
@@ -82,11 +86,11 @@ fn is_header(line: &str) -> bool {
     line.contains(':') && !line.starts_with("-----")
 }
 
-/// Removes what editors and `cat` add: byte order marks, UTF-16's zero bytes, indentation, and joined boundaries.
+/// Decodes PEM, and removes the indentation and joined boundaries that editors and `cat` leave. Only the sections are read,
+/// so the text around them may be invalid UTF-8.
 fn normalize(bytes: &[u8]) -> String {
-    let ascii: String =
-        bytes.iter().filter(|byte| (1..0x80).contains(*byte)).map(|&byte| byte as char).collect();
-    let separated = ascii.replace("-----BEGIN", "\n-----BEGIN");
+    let (text, ..) = encoding_rs::UTF_8.decode(bytes);
+    let separated = text.replace("-----BEGIN", "\n-----BEGIN");
     let lines = separated.split(['\r', '\n']).map(str::trim).filter(|line| !line.is_empty());
     lines.flat_map(|line| [line, "\n"]).collect()
 }

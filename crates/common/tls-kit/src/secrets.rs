@@ -5,9 +5,8 @@
 //! ciphertexts are Base64.
 
 use std::fmt;
-use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
+use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::Path;
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
@@ -74,16 +73,12 @@ impl KeyRing {
     /// Replaces the key file atomically and durably. Only its owner can read it, and an existing file keeps its owner.
     pub fn save(&self, path: &Path) -> io::Result<()> {
         let path = path.canonicalize().or_else(|_| std::path::absolute(path))?;
-        let temporary = path.with_extension("key.tmp");
-        let _ = fs::remove_file(&temporary);
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
-        if let Ok(old) = path.metadata() {
-            fchown(&file, Some(old.uid()), None)?;
-        }
-        file.write_all(self.to_file().as_bytes())?;
-        file.sync_all()?;
-        fs::rename(temporary, &path)?;
-        File::open(path.parent().unwrap_or(&path))?.sync_all()
+        atomic_file::replace(&path, 0o600, |file| {
+            if let Ok(old) = path.metadata() {
+                fchown(&*file, Some(old.uid()), None)?;
+            }
+            file.write_all(self.to_file().as_bytes())
+        })
     }
 
     /// Returns the ids of the keys, oldest first. An id is the start of the key's SHA-256.

@@ -310,11 +310,7 @@ async fn parse(address: &Address, sent: Result<reqwest::Response, String>) -> Re
 
 /// Describes the TLS failure, or else the innermost cause, such as "Connection refused (os error 111)".
 fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
-    let mut at = error;
-    while let Some(next) = at.source() {
-        at = next;
-    }
-    tls_kit::explain(error).unwrap_or_else(|| at.to_string())
+    tls_kit::explain(error).unwrap_or_else(|| anyhow::Chain::new(error).last().unwrap_or(error).to_string())
 }
 
 #[cfg(test)]

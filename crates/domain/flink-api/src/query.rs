@@ -80,15 +80,17 @@ pub fn pairs(text: Option<&str>) -> Result<Vec<(String, String)>, RestError> {
     pairs.collect()
 }
 
+/// A value starts with a byte order mark if `curl --data-urlencode NAME@FILE` has read it from a file with one.
 fn decode(text: &str) -> Result<String, RestError> {
-    let spaced = text.replace('+', " ");
-    match percent_decode_str(&spaced).decode_utf8() {
-        Ok(decoded) => Ok(decoded.into_owned()),
-        Err(_) => Err(RestError::handler(
+    let bytes: Vec<u8> = percent_decode_str(&text.replace('+', " ")).collect();
+    let (decoded, is_invalid) = encoding_rs::UTF_8.decode_with_bom_removal(&bytes);
+    if is_invalid {
+        return Err(RestError::handler(
             StatusCode::BAD_REQUEST,
             format!("Bad request, could not parse parameters: \"{text}\" is not UTF-8."),
-        )),
+        ));
     }
+    Ok(decoded.into_owned())
 }
 
 #[cfg(test)]

@@ -10,10 +10,7 @@ use std::{
 use clap::error::ErrorKind;
 use serde_json::json;
 
-use crate::{
-    exit::Failure,
-    show::{self, quoted},
-};
+use crate::{exit::Failure, show};
 
 /// Prints a command's error.
 pub(crate) fn print(failure: &Failure, is_json: bool) {
@@ -45,7 +42,7 @@ pub(crate) fn with_repeat_command(failure: Failure, args: &[OsString]) -> Failur
         words.insert(at.unwrap_or(words.len()), format!("{flag}={value}"));
     }
     if !may_have_secret {
-        let command: Vec<String> = words.iter().map(|word| quoted(word)).collect();
+        let command: Vec<String> = words.iter().map(|word| syntax::shell::quote(word)).collect();
         note = format!("this command is safe to repeat: {}", command.join(" "));
     }
     failure.with_note(&note)

@@ -192,9 +192,5 @@ pub(crate) async fn diagnose_all(globals: &Globals, endpoints: &[impl AsRef<str>
 
 /// Returns the root cause, which is the most specific: "Connection refused (os error 111)".
 pub(crate) fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
-    let mut at = error;
-    while let Some(next) = at.source() {
-        at = next;
-    }
-    at.to_string()
+    anyhow::Chain::new(error).last().unwrap_or(error).to_string()
 }

@@ -85,9 +85,7 @@ impl Credentials {
             return Ok(None);
         };
         let bytes = fs::read(&ca.path).map_err(|error| Failure::of_file(&ca.path, error))?;
-        // This also reads UTF-16.
-        let text: String =
-            bytes.iter().map(|byte| char::from(*byte)).filter(char::is_ascii_graphic).collect();
+        let text: String = encoding_rs::UTF_8.decode(&bytes).0.split_whitespace().collect();
         let [begin, end] = [PEM_BEGIN, PEM_END].map(|line| line.replace(' ', ""));
         let sections = text.split(&begin).skip(1).filter_map(|rest| rest.split_once(&end));
         let mut certificates: Vec<_> =

@@ -32,8 +32,8 @@ pub(super) async fn spool_program(
         }
     }
     let text = text::decode(&bytes).map_err(|error| bad_request(format!("{name}: {error}")))?;
-    if text.trim().is_empty() || text.contains('\0') {
-        return Err(bad_request(format!("{name} is empty, or is not text")));
+    if text.trim().is_empty() {
+        return Err(bad_request(format!("{name} is empty")));
     }
     let jar = script.to_jar(&text).map_err(|error| RestError::internal(error.to_string()))?;
     spool.store_bytes(name, &jar).await

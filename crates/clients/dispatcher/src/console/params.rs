@@ -27,10 +27,10 @@ impl Params {
 
     /// Iterates over a parameter's values, without the white space and invisible characters that pasting adds.
     pub(crate) fn all(&self, name: &str) -> impl Iterator<Item = String> {
-        let is_padding = |c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}');
         let values = self.0.iter().filter(move |(found, _)| found == name);
-        let texts =
-            values.map(move |(_, value)| String::from_utf8_lossy(value).trim_matches(is_padding).to_owned());
+        let texts = values.map(move |(_, value)| {
+            syntax::text::trim(&encoding_rs::UTF_8.decode_with_bom_removal(value).0).to_owned()
+        });
         texts.filter(|text| !text.is_empty())
     }
 

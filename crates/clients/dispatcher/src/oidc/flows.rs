@@ -343,8 +343,9 @@ impl Client {
     }
 
     async fn parse_userinfo(&self, body: &[u8]) -> Result<Claims, OidcError> {
-        let text = String::from_utf8_lossy(body);
-        let text = text.trim_start_matches('\u{feff}').trim();
+        let text = syntax::text::decode(body)
+            .map_err(|error| OidcError::Rejected(format!("the provider's userinfo is not text: {error}")))?;
+        let text = text.trim();
         if let Ok(claims) = serde_json::from_str(text) {
             return Ok(claims);
         }

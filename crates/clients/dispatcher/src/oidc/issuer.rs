@@ -122,15 +122,12 @@ pub(super) fn check_tls(url: &Url) -> Result<(), OidcError> {
     Err(OidcError::Provider(format!("{url} must use https, unless it is a loopback address")))
 }
 
-fn innermost_error(mut error: &(dyn Error + 'static)) -> String {
+fn innermost_error(error: &(dyn Error + 'static)) -> String {
     if let Some(text) = tls_kit::explain(error) {
         let flag = if Remedy::of(error) == Some(Remedy::CaFile) { " with --issuer-ca" } else { "" };
         return text + flag;
     }
-    while let Some(source) = error.source() {
-        error = source;
-    }
-    error.to_string()
+    anyhow::Chain::new(error).last().unwrap_or(error).to_string()
 }
 
 impl Issuer {

@@ -3,12 +3,13 @@
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, StatusCode};
 use oauth2::HttpResponse;
+use serde::de::Error as _;
 use serde_json::{Map, Value};
 
 /// Parses a JSON object, without the fields that have no value. Servers on Windows start it with a byte order mark.
 pub(super) fn object(bytes: &[u8]) -> Result<Map<String, Value>, serde_json::Error> {
-    let mut fields: Map<_, _> =
-        serde_json::from_slice(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes))?;
+    let text = syntax::text::decode(bytes).map_err(serde_json::Error::custom)?;
+    let mut fields: Map<_, _> = serde_json::from_str(&text)?;
     fields.retain(|_, value| !value.is_null() && value != "");
     Ok(fields)
 }

@@ -91,7 +91,10 @@ async fn client_secret(app: &AppState, name: &String) -> Result<String, ApiError
         secret.ok_or_else(|| unusable("does not exist: an admin stores it with metactl secret put"))?;
     let value = SecretKeys::read(&app.options.secrets_key_file).decrypt(name, &secret.value.value);
     let value = value.map_err(|reason| unusable(&format!("cannot be decrypted: {reason}")))?;
-    Ok(syntax::text::decode(&value).map_err(|_| unusable("is not text"))?.trim().to_owned())
+    Ok(syntax::text::decode(&value)
+        .map_err(|_| unusable("is not text: store it as UTF-8"))?
+        .trim()
+        .to_owned())
 }
 
 /// The provider and the rules of a frozen cluster may have been removed since its snapshot.

@@ -55,9 +55,9 @@ impl Start<'_> {
 
     /// Returns a value as text, without the byte order mark and the last line break that editors and `echo` add.
     pub(super) fn secret_text(&self, name: &str) -> Result<String, Exit> {
-        let decoded = text::decode(self.secret(name)?).ok().filter(|text| !text.contains('\0'));
-        let text = decoded.ok_or_else(|| {
-            failure(ExitClass::BadSecret, format!("secret {name} is not text: pass it as a file"))
+        let text = text::decode(self.secret(name)?).map_err(|_| {
+            let remedy = "pass it as a file, or store it as UTF-8 without NUL characters";
+            failure(ExitClass::BadSecret, format!("secret {name} is not text: {remedy}"))
         })?;
         Ok(text.strip_suffix("\r\n").or_else(|| text.strip_suffix('\n')).unwrap_or(&text).to_owned())
     }

@@ -4,7 +4,7 @@
 //! `/etc` has links into a directory of copies, which the node replaces in the same way.
 
 use std::fs::{self, Permissions};
-use std::io;
+use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -52,10 +52,10 @@ fn refresh(etc: &Path, copies: &Path) -> io::Result<()> {
         // The last copy stays while a file is missing, as it is during some updates.
         let Ok(content) = fs::read(etc.join(name)) else { continue };
         if fs::read(copies.join(name)).ok().as_ref() != Some(&content) {
-            let new = copies.join("new");
-            fs::write(&new, content)?;
-            fs::set_permissions(&new, Permissions::from_mode(0o644))?;
-            fs::rename(new, copies.join(name))?;
+            atomic_file::replace(&copies.join(name), 0o644, |file| {
+                file.write_all(&content)?;
+                file.set_permissions(Permissions::from_mode(0o644))
+            })?;
         }
     }
     Ok(())

@@ -200,12 +200,7 @@ pub(super) fn write_boots(work_dir: &Path, boots: &[&str]) -> io::Result<()> {
 }
 
 pub(crate) fn write_durably(directory: &Path, name: &str, text: &str) -> io::Result<()> {
-    let temporary = directory.join(format!("{name}.tmp"));
-    let mut file = File::create(&temporary)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(temporary, directory.join(name))?;
-    File::open(directory)?.sync_all()
+    atomic_file::replace(&directory.join(name), 0o666, |file| file.write_all(text.as_bytes()))
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, path::PathBuf};
 
-use syntax::text::{trim, unquote};
+use syntax::text::{self, trim, unquote};
 use toml::{Value, de::DeTable};
 
 use super::{Config, ConfigError, ConfigValue, Row, rows_of};
@@ -80,11 +80,14 @@ impl Values {
             Raw::Toml(value) => (from_toml(value, text), value.to_string()),
             Raw::Text(written) => (text.and_then(T::from_text), format!("{written:?}")),
         };
-        parsed.map(Some).ok_or_else(|| ConfigError::BadValue {
+        // `$(cat FILE)` keeps the file's byte order mark, which would become an invisible part of a name or a path.
+        let has_mark = text.is_some_and(|text| text.starts_with('\u{FEFF}'));
+        parsed.filter(|_| !has_mark).map(Some).ok_or_else(|| ConfigError::BadValue {
             place: source.to_string(),
             key: key.to_owned(),
             value: shown,
             wants: match text.and_then(T::why_invalid) {
+                _ if has_mark => format!("{}; remove the byte order mark (U+FEFF) before it", T::WANTS),
                 Some(why) => format!("{}; {why}", T::WANTS),
                 None => T::WANTS.to_owned(),
             },
@@ -217,11 +220,8 @@ fn show(row: &Row, values: &Values) -> EffectiveValue {
 }
 
 fn read_file(path: &PathBuf, rows: &[Row], values: &mut Values) -> Result<(), ConfigError> {
-    let mut text =
-        syntax::text::read(path).map_err(|source| ConfigError::Unreadable { path: path.clone(), source })?;
-    if DeTable::parse(&text).is_err() {
-        text = with_plain_layout(&text);
-    }
+    let text = text::read(path).map_err(|source| ConfigError::Unreadable { path: path.clone(), source })?;
+    let mut text = text::with_line_feeds(&text);
     let flat = with_flat_keys(&text);
     if DeTable::parse(&text).is_err() && DeTable::parse(&flat).is_ok() {
         text = flat;
@@ -251,11 +251,6 @@ fn read_file(path: &PathBuf, rows: &[Row], values: &mut Values) -> Result<(), Co
         values.entries.insert(key, (raw, source));
     }
     Ok(())
-}
-
-/// Converts line ends to LF, and removes no-break spaces and byte order marks around lines, which TOML rejects.
-fn with_plain_layout(text: &str) -> String {
-    text.lines().flat_map(|line| line.split('\r')).flat_map(|line| [trim(line), "\n"]).collect()
 }
 
 /// Names a character that word processors and web pages substitute for a quote, a space or a hyphen.

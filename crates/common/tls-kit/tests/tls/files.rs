@@ -65,6 +65,7 @@ fn the_error_for_a_bad_file_is_one_line_that_names_the_file_and_the_cause() {
         (&good.cert, &good.cert, "a.crt\": the file contains no private key"),
         (&good.cert, &encrypted, "encrypted\": the key is encrypted"),
         (&file("cut", &read(&good.cert)[..200]), &good.key, "cut\": a PEM section is truncated"),
+        (&file("wide", "-\0-\0"), &good.key, "wide\": the file has a NUL character"),
         (&file("empty", ""), &good.key, "empty\": the file contains no certificate"),
         (&good.cert.with_file_name("missing"), &good.key, "missing\": cannot read"),
         (&"/dev/zero".into(), &good.key, "exceeds 8 MiB"),

@@ -26,9 +26,8 @@ impl Manifest {
     pub(crate) fn read(manifest: impl Read) -> Self {
         let lines = unfold(BufReader::new(manifest.take(MAX_MAIN_SECTION_BYTES)));
         // Decode after joining: a continuation may split a multi-byte character.
-        let text = String::from_utf8_lossy(&lines);
-        let text = text.trim_start_matches('\u{feff}');
-        let (lines, unterminated) = text.rsplit_once('\n').unwrap_or(("", text));
+        let (text, _) = encoding_rs::UTF_8.decode_with_bom_removal(&lines);
+        let (lines, unterminated) = text.rsplit_once('\n').unwrap_or(("", &text));
         Self { lines: lines.to_owned(), unterminated: unterminated.to_owned() }
     }
 

@@ -57,12 +57,7 @@ pub(crate) fn read_dir_if_any(dir: &Path) -> Result<Vec<fs::DirEntry>, StoreErro
 
 /// Replaces a small file atomically and durably.
 pub(crate) fn write_atomically(path: &Path, content: &[u8]) -> Result<(), StoreError> {
-    let temporary = path.with_extension("tmp");
-    let mut file = File::create(&temporary).map_err(context("create", &temporary))?;
-    file.write_all(content).map_err(context("write", &temporary))?;
-    file.sync_all().map_err(context("sync", &temporary))?;
-    fs::rename(&temporary, path).map_err(context("rename into", path))?;
-    path.parent().map_or(Ok(()), sync_dir)
+    atomic_file::replace(path, 0o666, |file| file.write_all(content)).map_err(context("write", path))
 }
 
 /// Creates a file that must not exist; a symbolic link in its place is never followed.

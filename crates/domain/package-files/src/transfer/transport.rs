@@ -50,12 +50,6 @@ impl Transport {
 }
 
 /// Describes a failed request by its TLS failure, or else by its innermost cause.
-pub fn describe(mut error: &(dyn Error + 'static)) -> String {
-    if let Some(explanation) = tls_kit::explain(error) {
-        return explanation;
-    }
-    while let Some(source) = error.source() {
-        error = source;
-    }
-    error.to_string()
+pub fn describe(error: &(dyn Error + 'static)) -> String {
+    tls_kit::explain(error).unwrap_or_else(|| anyhow::Chain::new(error).last().unwrap_or(error).to_string())
 }

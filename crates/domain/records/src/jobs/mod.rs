@@ -64,7 +64,6 @@ pub use owner::{
 pub(crate) use owner::{owned, update};
 pub use placement::{CLAIM_WITHIN, Planned, Round, STATUS_DELAY, STEP_IN_AFTER, Scheduled, Scheduler};
 pub use restart::{AfterFailure, MainFailed, main_failed};
-pub use restart_settings::duration_ms as flink_duration_ms;
 pub use restart_settings::{STRATEGY_TYPE, check_restart_keys, restart_strategy};
 pub use slots::{NodeLoad, NodeSlots, count_load, count_slots};
 pub use snapshots::{TakeSavepoint, request_savepoint};

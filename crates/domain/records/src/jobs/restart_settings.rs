@@ -128,9 +128,7 @@ impl<'a> Settings<'a> {
 
     fn duration(&self, key: &str, least_ms: u64, default_ms: u64) -> Result<u64, Rejection> {
         let Some(text) = self.get(key) else { return Ok(default_ms) };
-        let as_config_value = || u64::try_from(syntax::duration::parse(text).ok()?.as_millis()).ok();
-        let millis = duration_ms(text)
-            .or_else(as_config_value)
+        let millis = syntax::duration::flink_millis(text)
             .filter(|millis| (least_ms..=MAX_DURATION_MS).contains(millis));
         millis.ok_or_else(|| {
             let expected = format!(
@@ -144,25 +142,6 @@ impl<'a> Settings<'a> {
 
 fn invalid_value(key: &str, text: &str, expected: &str) -> Rejection {
     Rejection::bad_request(format!("{key} = \"{text}\": expected {expected}"))
-}
-
-/// Parses a duration in Flink's syntax into milliseconds.
-pub fn duration_ms(text: &str) -> Option<u64> {
-    let text = text.trim();
-    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let number: u64 = number.parse().ok()?;
-    let millis = match unit.trim().to_lowercase().as_str() {
-        "" | "ms" | "milli" | "millis" | "millisecond" | "milliseconds" => 1,
-        "s" | "sec" | "secs" | "second" | "seconds" => 1000,
-        "m" | "min" | "minute" | "minutes" => 60_000,
-        "h" | "hour" | "hours" => 3_600_000,
-        "d" | "day" | "days" => 86_400_000,
-        "\u{b5}s" | "micro" | "micros" | "microsecond" | "microseconds" => return Some(number / 1000),
-        "ns" | "nano" | "nanos" | "nanosecond" | "nanoseconds" => return Some(number / 1_000_000),
-        _ => return None,
-    };
-    number.checked_mul(millis)
 }
 
 #[cfg(test)]
@@ -257,26 +236,5 @@ mod tests {
     fn a_delay_may_be_written_like_other_config_durations() {
         let job = [(STRATEGY_TYPE, "fixed-delay"), ("restart-strategy.fixed-delay.delay", "1m30s")];
         assert_eq!(of(&job, &[]).unwrap(), RestartStrategy::FixedDelay { attempts: 1, delay_ms: 90_000 });
-    }
-
-    #[test]
-    fn durations_are_flinks() {
-        for (text, millis) in [
-            ("10", 10),
-            ("10ms", 10),
-            (" 3 s ", 3000),
-            ("2 Seconds", 2000),
-            ("1m", 60_000),
-            ("1 MIN", 60_000),
-            ("2 hours", 7_200_000),
-            ("1d", 86_400_000),
-            ("2500 \u{b5}s", 2),
-            ("3000000 nanos", 3),
-        ] {
-            assert_eq!(duration_ms(text), Some(millis), "{text}");
-        }
-        for text in ["", "s", "-1 s", "1.5 s", "1 s 2", "18446744073709551615 d"] {
-            assert_eq!(duration_ms(text), None, "{text}");
-        }
     }
 }

@@ -118,11 +118,10 @@ fn conflict(
         } else {
             return Ok(None);
         };
-    let quoted = |text: &str| format!("'{}'", text.replace('\'', r"'\''"));
     Ok(Some(format!(
         "the name {name} belongs to {holder}; if it is yours, ask an admin to run: metactl sso link {} --subject={}",
-        quoted(name),
-        quoted(subject)
+        syntax::shell::quote(name),
+        syntax::shell::quote(subject)
     )))
 }
 

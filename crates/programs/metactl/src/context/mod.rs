@@ -82,7 +82,7 @@ impl Settings {
         file: Option<PathBuf>,
         variable: &str,
     ) {
-        let user = user.map(|user| user.trim_start_matches('\u{FEFF}')).filter(|user| !user.is_empty());
+        let user = user.filter(|user| !user.is_empty());
         let login = user.and_then(Login::parse);
         self.user =
             login.as_ref().map(|login| login.user.clone()).or(user.map(|name| name.trim().to_owned()));

@@ -8,7 +8,6 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 
 use records::keys::encode_segment;
-use tempfile::NamedTempFile;
 
 use super::default_location;
 use crate::address::protects_token;
@@ -41,11 +40,8 @@ pub(crate) fn prepare() -> Result<PathBuf, Failure> {
 pub(crate) fn write(dispatchers: &[String], token: &str) -> Result<(), Failure> {
     let directory = prepare()?;
     for path in dispatchers.iter().map(|url| directory.join(encode_segment(url))) {
-        let failed = |error| Failure::of_file(&path, error);
-        // A temporary file has the mode 0600.
-        let mut file = NamedTempFile::new_in(&directory).map_err(failed)?;
-        file.write_all(token.as_bytes()).map_err(failed)?;
-        file.persist(&path).map_err(|error| failed(error.error))?;
+        atomic_file::replace(&path, 0o600, |file| file.write_all(token.as_bytes()))
+            .map_err(|error| Failure::of_file(&path, error))?;
     }
     Ok(())
 }

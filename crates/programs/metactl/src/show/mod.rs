@@ -28,7 +28,7 @@ pub(crate) use self::{
     report::Report,
     style::Tone,
     table::Table,
-    text::{age, now_ms, one_line, plain, quoted, size, span},
+    text::{age, now_ms, one_line, plain, size, span},
     watch::{Frame, Watch},
 };
 use crate::cli::Globals;

@@ -49,14 +49,6 @@ pub(crate) fn size(bytes: u64) -> String {
     BinaryBytes(bytes).to_string()
 }
 
-/// Quotes a word for a POSIX shell if it needs that, so that it can be copied into a command.
-pub(crate) fn quoted(word: &str) -> String {
-    if !word.is_empty() && word.chars().all(|c| c.is_alphanumeric() || "-_.,:/=+@%".contains(c)) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -78,11 +70,5 @@ mod tests {
     #[test]
     fn sizes_have_binary_units() {
         assert_eq!([0, 1023, 1536, 3 << 30].map(size), ["0 B", "1023 B", "1.50 KiB", "3.00 GiB"]);
-    }
-
-    #[test]
-    fn words_are_quoted_for_a_shell() {
-        let words = ["--date=1", "", "a b", "it's", "$(x);"].map(quoted);
-        assert_eq!(words, ["--date=1", "''", "'a b'", r"'it'\''s'", "'$(x);'"]);
     }
 }

@@ -93,8 +93,7 @@ async fn a_run_is_described_from_the_records_that_are_left() {
     assert!(cluster.ok("run describe t").await.contains("\nJAR:            hello.jar (package jar-"));
     let describe = async |name: &str| {
         let text = cluster.ok(&format!("run describe {name}")).await;
-        for part in
-            ["Trigger id:     t\n", "Labels:         team=a=b\n", r"'it'\''s'", "DB_PASSWORD=sesame\n"]
+        for part in ["Trigger id:     t\n", "Labels:         team=a=b\n", "\"it's\"", "DB_PASSWORD=sesame\n"]
         {
             assert!(text.starts_with("CANCELED: ") && text.contains(part), "{part} in:\n{text}");
         }

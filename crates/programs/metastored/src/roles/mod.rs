@@ -91,7 +91,9 @@ impl StoreConfig {
 
 /// UTF-8 keeps its byte order mark, which may be part of the stored password; the client tries both.
 fn read_password_file(path: &Path) -> io::Result<String> {
-    String::from_utf8(fs::read(path)?).or_else(|error| Ok(text::decode(error.as_bytes())?.into_owned()))
+    let bytes = fs::read(path)?;
+    let decoded = text::decode(&bytes)?.into_owned();
+    Ok(String::from_utf8(bytes).unwrap_or(decoded))
 }
 
 /// How long a server repeats a call that the store rejects. A REST client must get the rejection before its own timeout, which
@@ -199,6 +201,8 @@ mod tests {
         assert_eq!(config.login().unwrap().unwrap().password, "p ");
         fs::write(&file, "\u{FEFF}p\r\n").unwrap();
         assert_eq!(config.login().unwrap().unwrap().password, "\u{FEFF}p", "the client tries both forms");
+        fs::write(&file, b"p\0w\0").unwrap();
+        assert!(config.login().unwrap_err().to_string().contains("UTF-16 without a byte order mark"));
         let lost = StoreConfig { password_file: "/no/such/file".into(), ..config };
         let error = lost.login().unwrap_err().to_string();
         assert!(error.contains("store.password-file") && error.contains("/no/such/file"), "{error}");

@@ -39,9 +39,7 @@ impl Login {
     /// The passwords to try, in order: as given, without what an editor adds to a line, and without outer whitespace.
     /// The given one is first because a user may have been created from the same file.
     fn spellings(&self) -> Vec<String> {
-        // Zero bytes are what remains of UTF-16 that was read as UTF-8.
-        let line = self.password.replace('\0', "");
-        let line = line.trim_start_matches('\u{FEFF}').trim_end_matches(['\r', '\n']);
+        let line = self.password.trim_start_matches('\u{FEFF}').trim_end_matches(['\r', '\n']);
         let mut spellings = vec![self.password.clone(), line.to_owned(), line.trim().to_owned()];
         spellings.dedup();
         spellings

@@ -1,8 +1,8 @@
 //! Provides self-signed certificates under `fixtures/` in the data directory, where etcd keeps its own.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, DirBuilder};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -68,12 +68,5 @@ fn must_generate(tls: &TlsOptions) -> bool {
 }
 
 fn replace(path: &Path, text: &str, mode: u32) -> io::Result<()> {
-    let temporary = path.with_extension("tmp");
-    // A leftover could have a wider mode.
-    let _ = fs::remove_file(&temporary);
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(temporary, path)?;
-    path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
+    atomic_file::replace(path, mode, |file| file.write_all(text.as_bytes()))
 }

@@ -85,7 +85,7 @@ fn program_args_of(route: Route, query: &Query) -> Result<Option<Vec<String>>, R
 /// Parses a list, which is either comma-separated or JSON. Only JSON allows commas in the items.
 fn list_of(query: &Query, name: &str) -> Result<Option<Vec<String>>, RestError> {
     match query.non_empty(name) {
-        Some(text) if json_start(text).starts_with('[') => json_of(name, text, coerce::strings),
+        Some(text) if text.trim_start().starts_with('[') => json_of(name, text, coerce::strings),
         text => Ok(text.map(args::split_comma_list)),
     }
 }
@@ -95,19 +95,19 @@ fn map_of(query: &Query, name: &str) -> Result<Option<BTreeMap<String, String>>,
     query.trimmed(name).map_or(Ok(None), |text| json_of(name, text, coerce::string_map))
 }
 
-/// Skips what may precede JSON that was read from a file: a byte order mark and white space.
-fn json_start(text: &str) -> &str {
-    text.trim_start_matches('\u{feff}').trim_start()
-}
-
 /// Parses a parameter whose value is JSON.
 fn json_of<T>(
     name: &str,
     text: &str,
     coerce: fn(&Value) -> Result<Option<T>, Mismatch>,
 ) -> Result<Option<T>, RestError> {
+<<<<<<< HEAD:crates/clients/dispatcher/src/admission/parse/query.rs
     let bad = |reason: String| bad_request(format!("{name}: {reason}"));
     let value = json::with_literal_numbers(json_start(text).as_bytes());
+=======
+    let bad = |reason: String| RestError::new(StatusCode::BAD_REQUEST, format!("{name}: {reason}"));
+    let value = json::with_literal_numbers(text.trim_start().as_bytes());
+>>>>>>> 6e6f5a53 (all: make plumbing one library call):crates/domain/flink-api/src/run_query.rs
     let value = value.map_err(|error| bad(format!("invalid JSON: {error}")))?;
     coerce(&value)
         .map_err(|mismatch| bad(format!("expected {}, found {}", mismatch.expected, mismatch.found)))

@@ -131,6 +131,7 @@ pub(in crate::console) fn indented(json: &str) -> String {
 }
 
 /// Joins arguments so that `splitArguments` of the submit form, or a shell, splits them into the same list.
+/// The form has no backslash escapes, so it would misread a shell library's quoting.
 pub(in crate::console) fn quoted(arguments: &[String]) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_=./:,@%+".contains(c);
     let quote = |argument: &String| match !argument.is_empty() && argument.chars().all(is_plain) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use flink_api::cluster::{ClusterError, Completed};
 use flink_api::responses::JobStatus;
 use records::JobId;
-use records::jobs::{Checkpointing, Report, Restored, flink_duration_ms};
+use records::jobs::{Checkpointing, Report, Restored};
 use records::record::{Backend, Job, JobRole, StateSnapshot};
 
 use super::onsets::Onsets;
@@ -104,7 +104,7 @@ pub(super) async fn cache_time(flink: &Flink, job: &Job) -> Result<Duration, Clu
     let values = configured(flink, job, &[CACHE_KEY]).await?;
     Ok(values
         .iter()
-        .filter_map(|value| flink_duration_ms(value))
+        .filter_map(|value| syntax::duration::flink_millis(value))
         .map(Duration::from_millis)
         .fold(general, Duration::max))
 }

@@ -132,7 +132,7 @@ fn write_context(globals: &Globals, team: Option<&String>) -> Result<(), Failure
 async fn exchange(globals: &Globals, user: &str) -> Result<SessionToken, Failure> {
     let mut bytes = Vec::new();
     std::io::stdin().take(MAX_TOKEN_BYTES + 1).read_to_end(&mut bytes)?;
-    let text = syntax::text::decode(&bytes).unwrap_or_default();
+    let text = syntax::text::decode(&bytes).map_err(|error| Failure::usage(format!("stdin: {error}")))?;
     let request = Exchange { user: user.to_owned(), token: syntax::text::unquote(&text).to_owned() };
     if request.token.is_empty() || bytes.len() as u64 > MAX_TOKEN_BYTES {
         return Err(Failure::usage(format!(

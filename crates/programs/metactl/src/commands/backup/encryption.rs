@@ -105,8 +105,8 @@ fn key_lines(path: &Path) -> Result<Vec<(String, String)>, Failure> {
     if read.map_err(|error| invalid(&error))? as u64 > MAX_KEY_FILE_BYTES {
         return Err(invalid(&format!("a key file may have at most {MAX_KEY_FILE_BYTES} bytes")));
     }
-    let text = String::from_utf8_lossy(&bytes);
-    let lines = (1..).zip(text.trim_start_matches('\u{FEFF}').lines().map(str::trim));
+    let text = syntax::text::decode(&bytes).map_err(|error| invalid(&error))?;
+    let lines = (1..).zip(text.lines().map(str::trim));
     let keys: Vec<_> = (lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#')))
         .map(|(number, line)| (format!("{}:{number}", path.display()), line.to_owned()))
         .collect();

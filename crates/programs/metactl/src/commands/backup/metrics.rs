@@ -1,7 +1,7 @@
 //! Defines and serves the metrics of `metactl backup schedule`.
 
 use std::{
-    fs::{self, Permissions},
+    fs::Permissions,
     io,
     net::{SocketAddr, TcpListener},
     os::unix::fs::PermissionsExt as _,
@@ -62,12 +62,13 @@ impl BackupMetrics {
     pub(crate) fn write(&self, path: &Path) -> Result<(), Failure> {
         let text = self.registry.text();
         let samples = text.lines().filter(|line| line.starts_with("metastore_backup_"));
-        let (text, staged) =
-            (samples.flat_map(|line| [line, "\n"]).collect::<String>(), path.with_extension("new"));
-        // The exporter runs as another user.
-        let written = fs::write(&staged, text)
-            .and_then(|()| fs::set_permissions(&staged, Permissions::from_mode(0o644)));
-        written.and_then(|()| fs::rename(&staged, path)).map_err(|error| Failure::of_file(path, error))
+        let text: String = samples.flat_map(|line| [line, "\n"]).collect();
+        let written = atomic_file::replace(path, 0o644, |file| {
+            io::Write::write_all(file, text.as_bytes())?;
+            // The exporter runs as another user.
+            file.set_permissions(Permissions::from_mode(0o644))
+        });
+        written.map_err(|error| Failure::of_file(path, error))
     }
 
     /// Serves the metrics until the process exits, and returns the bound address.

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use replica::ReplicaOptions;
 use server_runtime::ConfigError;
+use syntax::shell;
 
 use super::settings::Settings;
 
@@ -19,14 +20,14 @@ pub(crate) fn reject(settings: &Settings, options: &ReplicaOptions) -> Result<()
     let old = options.data_dir.components().collect::<PathBuf>().display().to_string();
     let new = successor(&old);
     let mut words = vec![old.clone()];
-    let mut flags = quoted(&format!("--data-dir={new}"));
+    let mut flags = shell::quote(&format!("--data-dir={new}"));
     let wal_dir = options.wal_dir.components().collect::<PathBuf>().display().to_string();
     // The new log must not be inside the old directory, which the operator will delete.
     let is_separate = !wal_dir.is_empty() && !options.wal_dir.starts_with(&old);
     let new_wal_dir = if is_separate { successor(&wal_dir) } else { String::new() };
     if !wal_dir.is_empty() {
         words.extend(["--etcd-wal-dir".to_owned(), wal_dir]);
-        flags += &format!(" {}", quoted(&format!("--wal-dir={new_wal_dir}")));
+        flags += &format!(" {}", shell::quote(&format!("--wal-dir={new_wal_dir}")));
     }
     // All members stop for the conversion, so the revision can continue, and watches can resume.
     words.extend(["--bump-revision", "0"].map(str::to_owned));
@@ -49,7 +50,7 @@ pub(crate) fn reject(settings: &Settings, options: &ReplicaOptions) -> Result<()
     ];
     let set = keys.into_iter().filter(|(_, value)| !value.is_empty());
     words.extend(set.flat_map(|(key, value)| ["--set".to_owned(), format!("{key}={value}")]));
-    let words: Vec<_> = words.iter().map(|word| quoted(word)).collect();
+    let words: Vec<_> = words.iter().map(|word| shell::quote(word)).collect();
     Err(ConfigError::invalid(
         "--data-dir",
         format!(
@@ -67,10 +68,4 @@ fn successor(old: &str) -> String {
     let path = Path::new(old);
     let is_own_disk = path.is_symlink() || device(path) != device(&path.join(".."));
     format!("{old}{}metastore", if is_own_disk { '/' } else { '.' })
-}
-
-/// Quotes a word for a POSIX shell, unless it has only characters that no shell interprets.
-fn quoted(word: &str) -> String {
-    let is_plain = word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/.,:=_-".contains(&byte));
-    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', "'\\''")) }
 }

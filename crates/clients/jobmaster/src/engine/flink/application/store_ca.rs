@@ -48,14 +48,13 @@ fn refresh(original: &Path, copy: &Path) -> io::Result<bool> {
     if content.is_empty() || content == fs::read(copy)? {
         return Ok(false);
     }
-    let new = copy.with_extension("new");
-    let _ = fs::remove_file(&new);
-    let mut file = fs::File::create_new(&new)?;
-    io::Write::write_all(&mut file, &content)?;
-    // The sandbox's user reads it through its group.
-    fchown(&file, None, Some(old.gid()))?;
-    file.set_permissions(old.permissions())?;
-    fs::rename(new, copy).map(|()| true)
+    atomic_file::replace(copy, 0o600, |file| {
+        io::Write::write_all(file, &content)?;
+        // The sandbox's user reads it through its group.
+        fchown(&*file, None, Some(old.gid()))?;
+        file.set_permissions(old.permissions())
+    })?;
+    Ok(true)
 }
 
 #[cfg(test)]

@@ -3,7 +3,6 @@
 use flink_api::cluster::{ClusterError, required};
 use flink_api::responses::{Acknowledgements, CheckpointStatistics, Completion};
 use records::JobId;
-use records::jobs::flink_duration_ms;
 use records::progress::{CheckpointReading, Reading};
 use records::record::Job;
 
@@ -40,7 +39,7 @@ impl CheckpointReader {
                 };
                 let interval_ms = required(config.interval_ms(), "checkpoint interval")?;
                 let in_backlog = report::configured(flink, &self.job, &[BACKLOG_INTERVAL_KEY]).await?;
-                let backlog_ms = in_backlog.first().and_then(|value| flink_duration_ms(value));
+                let backlog_ms = in_backlog.first().and_then(|value| syntax::duration::flink_millis(value));
                 let settings = CheckpointReading {
                     interval_ms: if interval_ms == 0 {
                         0

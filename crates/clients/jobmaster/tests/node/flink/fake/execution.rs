@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 
 use client_runtime::now_ms;
 use records::JobId;
-use records::jobs::flink_duration_ms;
 use serde_json::Value;
 
 const RESTART_DELAY_MS: u64 = 1000;
@@ -33,13 +32,13 @@ impl Submission {
     }
 
     pub(crate) fn interval_ms(&self) -> Option<u64> {
-        flink_duration_ms(self.settings.get("execution.checkpointing.interval")?)
+        syntax::duration::flink_millis(self.settings.get("execution.checkpointing.interval")?)
     }
 
     pub(crate) fn timeout_ms(&self) -> u64 {
         self.settings
             .get("execution.checkpointing.timeout")
-            .map_or(600_000, |time| flink_duration_ms(time).unwrap())
+            .map_or(600_000, |time| syntax::duration::flink_millis(time).unwrap())
     }
 
     pub(crate) fn retains_checkpoints(&self) -> bool {

@@ -29,9 +29,8 @@ fn read_text(path: &Path) -> Result<String, Failure> {
             path.display()
         ))
     })?;
-    // A comment may be in a legacy encoding.
-    let text = syntax::text::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes));
-    Ok(text.replace(['\u{FEFF}', '\0'], "").replace("\r\n", "\n").replace('\r', "\n"))
+    let text = syntax::text::decode(&bytes).map_err(|error| Failure::of_file(path, error))?;
+    Ok(syntax::text::with_line_feeds(&text))
 }
 
 fn without_comment(line: &str) -> &str {
@@ -154,18 +153,13 @@ pub(crate) fn pack(home: &Home, to: &mut dyn Write) -> io::Result<()> {
 
 /// Writes a file atomically. It keeps its permissions.
 pub(crate) fn replace_file(path: &Path, text: &str) -> Result<(), Failure> {
-    let write = || {
-        let parent = path.parent().unwrap_or(path);
-        let mut file = tempfile::NamedTempFile::new_in(parent)?;
-        file.write_all(text.as_bytes())?;
+    let written = atomic_file::replace(path, 0o600, |file| {
         if let Ok(old) = fs::metadata(path) {
-            file.as_file().set_permissions(old.permissions())?;
+            file.set_permissions(old.permissions())?;
         }
-        file.as_file().sync_all()?;
-        file.persist(path)?;
-        fs::File::open(parent)?.sync_all()
-    };
-    write().map_err(|error| Failure::of_file(path, error))
+        file.write_all(text.as_bytes())
+    });
+    written.map_err(|error| Failure::of_file(path, error))
 }
 
 #[cfg(test)]

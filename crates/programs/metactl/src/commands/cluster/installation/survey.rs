@@ -149,7 +149,10 @@ impl Host {
                 ("release", _) => host.release = Some(rest.to_owned()),
                 ("staged", _) => host.staged = Some(rest.to_owned()),
                 ("config", Some(kind)) => host.configs.entry(kind).or_default().extend([text, "\n"]),
-                ("file", Some(kind)) => host.files.extend(decode_file(text).map(|text| (kind, text))),
+                ("file", Some(kind)) => match decode_file(text) {
+                    Ok(text) => drop(host.files.insert(kind, text)),
+                    Err(error) => drop(host.unreadable.insert(kind, error.to_string())),
+                },
                 ("unreadable", Some(kind)) => drop(host.unreadable.insert(kind, text.to_owned())),
                 ("stops-jobs", Some(kind)) => drop(host.stops_jobs.insert(kind)),
                 ("unit", Some(kind)) => drop(units.insert(kind, text)),
@@ -204,8 +207,7 @@ impl Host {
             "addresses" => record.configure(text, Source::Directory),
             "log" => {
                 let url = text.split_once('=').unwrap_or_default().1.split(' ').next().unwrap_or_default();
-                let address = url.split_once("://").map_or(url, |(_, rest)| rest);
-                record.locate(address.split('/').next().unwrap_or_default(), Source::Log);
+                record.locate(without_scheme(url).split('/').next().unwrap_or_default(), Source::Log);
             }
             _ => {}
         }
@@ -217,8 +219,8 @@ pub(crate) fn version_in(printed: &str) -> &str {
     printed.split([' ', ',', '\n']).nth(1).unwrap_or_default()
 }
 
-fn decode_file(encoded: &str) -> Option<String> {
-    Some(syntax::text::decode(&BASE64_STANDARD.decode(encoded).ok()?).ok()?.into_owned())
+fn decode_file(encoded: &str) -> anyhow::Result<String> {
+    Ok(syntax::text::decode(&BASE64_STANDARD.decode(encoded)?)?.into_owned())
 }
 
 /// Parses `START-TIME PID BINARY ...`. Returns `None` if the process ended while it was read.

@@ -131,7 +131,7 @@ impl Submission {
         };
         let arguments = match &self.arguments {
             Some(arguments) => {
-                arguments.iter().map(|word| crate::show::quoted(word)).collect::<Vec<_>>().join(" ")
+                arguments.iter().map(|word| syntax::shell::quote(word)).collect::<Vec<_>>().join(" ")
             }
             None => "(arguments and configuration are shown only to users who may change the run)".to_owned(),
         };

@@ -177,7 +177,9 @@ fn flag_name(word: &str) -> &str {
 }
 
 fn command_line(parts: &[&[String]]) -> String {
-    show::one_line(&Vec::from_iter(parts.iter().copied().flatten().map(|word| show::quoted(word))).join(" "))
+    show::one_line(
+        &Vec::from_iter(parts.iter().copied().flatten().map(|word| syntax::shell::quote(word))).join(" "),
+    )
 }
 
 fn lossy(word: &OsString) -> String {

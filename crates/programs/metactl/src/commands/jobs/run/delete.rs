@@ -105,7 +105,7 @@ fn effect_of(state: &RunState) -> Effect {
 fn still_running(trigger: &TriggerId, state: &RunState) -> String {
     let stop = match state.job.as_ref().and_then(|job| job.job.membership()) {
         Some(member) => format!("deployment suspend {}", member.deployment),
-        None => format!("run cancel {}", show::quoted(trigger.as_str())),
+        None => format!("run cancel {}", syntax::shell::quote(trigger.as_str())),
     };
     format!(
         "the job of run {trigger} has not ended, and would keep running: stop it with metactl {stop}, or pass \

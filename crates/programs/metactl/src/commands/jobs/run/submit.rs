@@ -94,7 +94,7 @@ impl Submit {
         let sent = packages.send_with_files(globals.client(), submit).await;
         let (response, is_replay) = sent.map_err(|failure| {
             let failure =
-                failure.with_check_command(&format!("run status {}", show::quoted(trigger.as_str())));
+                failure.with_check_command(&format!("run status {}", syntax::shell::quote(trigger.as_str())));
             if self.trigger_id.is_some() {
                 failure
             } else {

@@ -120,6 +120,6 @@ fn exit_code(report: &Report) -> Result<Option<u8>, Failure> {
 fn point_to_describe(trigger: &TriggerId) {
     eprintln!(
         "for the attempts, the timeline and the output: metactl run describe {}",
-        show::quoted(trigger.as_str())
+        syntax::shell::quote(trigger.as_str())
     );
 }

@@ -6,7 +6,7 @@
 //! changed.
 
 use std::collections::{BTreeMap, HashMap};
-use std::fs::{self, File, Permissions};
+use std::fs::{File, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -142,13 +142,8 @@ fn training_arguments(command: &Command, helper: &FlinkHelper) -> Result<Vec<Str
 
 /// Copies the archive to a file that no job can write.
 fn publish(from: &Path, to: &Path) -> io::Result<()> {
-    let temporary = to.with_extension("tmp");
-    let copy = || {
-        let mut file = File::create(&temporary)?;
-        io::copy(&mut File::open(from)?, &mut file)?;
-        file.set_permissions(Permissions::from_mode(0o644))?;
-        file.sync_all()?;
-        fs::rename(&temporary, to)
-    };
-    copy().inspect_err(|_| _ = fs::remove_file(&temporary))
+    atomic_file::replace(to, 0o600, |file| {
+        io::copy(&mut File::open(from)?, file)?;
+        file.set_permissions(Permissions::from_mode(0o644))
+    })
 }

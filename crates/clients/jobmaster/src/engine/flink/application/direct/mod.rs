@@ -33,7 +33,6 @@ pub(super) use self::inputs::files_below;
 use super::{ApplicationSupport, Kind, Member};
 use crate::blocking::blocking;
 use crate::config::NodeOptions;
-use crate::supervisor::identity::write_durably;
 
 const CACHE: &str = "flink-cache";
 /// The most commands that are kept for one installation.
@@ -157,6 +156,5 @@ fn store_command(dir: &Path, name: &str, text: &str) -> io::Result<()> {
     commands.sort();
     commands.iter().rev().skip(MAX_COMMANDS - 1).try_for_each(|(_, path)| fs::remove_file(path))?;
     // The installation's JVM options may have a password.
-    super::conf::write_private(&dir.join(format!("{name}.tmp")), b"")?;
-    write_durably(dir, name, text)
+    atomic_file::replace(&dir.join(name), 0o600, |file| io::Write::write_all(file, text.as_bytes()))
 }
