@@ -65,9 +65,7 @@ fn coerced(kind: OptionKind, value: Value) -> Result<Option<Value>, Mismatch> {
             Ok(coerce::strings(&list)?.map(Value::from))
         }
         OptionKind::Map => {
-            let parsed = value
-                .as_str()
-                .and_then(|text| serde_json::from_str(text.trim_start_matches('\u{feff}')).ok());
+            let parsed = value.as_str().and_then(|text| serde_json::from_str(text).ok());
             Ok(coerce::string_map(parsed.as_ref().unwrap_or(&value))?.map(|map| json!(map)))
         }
     }

@@ -101,13 +101,8 @@ fn json_of<T>(
     text: &str,
     coerce: fn(&Value) -> Result<Option<T>, Mismatch>,
 ) -> Result<Option<T>, RestError> {
-<<<<<<< HEAD:crates/clients/dispatcher/src/admission/parse/query.rs
     let bad = |reason: String| bad_request(format!("{name}: {reason}"));
-    let value = json::with_literal_numbers(json_start(text).as_bytes());
-=======
-    let bad = |reason: String| RestError::new(StatusCode::BAD_REQUEST, format!("{name}: {reason}"));
     let value = json::with_literal_numbers(text.trim_start().as_bytes());
->>>>>>> 6e6f5a53 (all: make plumbing one library call):crates/domain/flink-api/src/run_query.rs
     let value = value.map_err(|error| bad(format!("invalid JSON: {error}")))?;
     coerce(&value)
         .map_err(|mismatch| bad(format!("expected {}, found {}", mismatch.expected, mismatch.found)))
