@@ -2,9 +2,9 @@
 //!
 //! A dispatcher is stateless. It reads every response from the store and writes through guarded transactions. The runs
 //! that it drives are attached to its lease, so another dispatcher adopts them when it fails. With
-//! `single.enable = false` it also hosts JobMasters and is a node like any other.
+//! `single.enable = false` its process also runs a node. `metastored` composes the two, so this crate does not depend on the node.
 //!
-//! Start one with [`Dispatcher::start`]. Each module imports only from the rows below its own:
+//! Start one with [`Dispatcher::bind`]. Each module imports only from the rows below its own:
 //!
 //! | modules | role |
 //! |---|---|
@@ -38,5 +38,6 @@ mod state;
 
 pub use api::router::{RestService, flink_routes_debug, openapi_json};
 pub use config::{DispatcherOptions, JobDefaults};
+pub use server::registrar::LockedDirectory;
 pub use server::status::StatusService;
-pub use server::{Dispatcher, StartError};
+pub use server::{BoundDispatcher, Dispatcher, Membership, ProcessSettings, StartError};

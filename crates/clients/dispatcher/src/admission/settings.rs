@@ -87,7 +87,7 @@ impl Settings {
             Engine::Flink => (RestartStrategy::default(), OnLostStore::default()),
         };
         if engine.is_process() {
-            check_process_keys(configuration).map_err(|reason| invalid(&reason))?;
+            check_process_keys(configuration, &app.node_keys).map_err(|reason| invalid(&reason))?;
             check_restart_keys(configuration, restart).map_err(|rejection| invalid(&rejection.text))?;
         }
         if options.is_application() {

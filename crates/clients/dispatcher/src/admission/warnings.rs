@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use axum::response::Response;
 use client_runtime::body::SpooledFile;
 use flink_api::spelling::nearest;
-use jobmaster::NodeConfig;
 use records::jobs::LaunchSettings;
 use records::record::{Engine, RunOptions, StatedRequest};
 use server_runtime::Config;
@@ -49,39 +48,45 @@ pub(crate) fn warnings_of(
     let Some(configuration) = &stated.flink_configuration else { return Vec::new() };
     // Admission reports an invalid engine.
     match engine_of(app, configuration, options, file) {
-        Ok(Engine::Flink) => flink_warnings(configuration, options),
+        Ok(Engine::Flink) => flink_warnings(configuration, options, &app.node_keys),
         Ok(Engine::Process) | Err(_) => Vec::new(),
     }
 }
 
 /// Rejects a key that engine `process` would ignore, or would pass to the program although it was meant for Metastore.
-pub(super) fn check_process_keys(configuration: &BTreeMap<String, String>) -> Result<(), String> {
-    mistakes(configuration).next().map_or(Ok(()), |mistake| {
+pub(super) fn check_process_keys(
+    configuration: &BTreeMap<String, String>,
+    node_keys: &[&str],
+) -> Result<(), String> {
+    mistakes(configuration, node_keys).next().map_or(Ok(()), |mistake| {
         Err(format!(
             "{mistake} (to set a system property of this name, use -DNAME=VALUE in env.java.opts.all)"
         ))
     })
 }
 
-fn flink_warnings(configuration: &BTreeMap<String, String>, options: &RunOptions) -> Vec<String> {
+fn flink_warnings(
+    configuration: &BTreeMap<String, String>,
+    options: &RunOptions,
+    node_keys: &[&str],
+) -> Vec<String> {
     // In an application the keys of all processes apply, as they do to a single JVM.
     let engine = if options.is_application() { Engine::Process } else { Engine::Flink };
     let launch = LaunchSettings::of(configuration, engine).unwrap_or_default().warnings;
     let launch = launch.into_iter().map(|text| text.chars().take(MAX_WARNING_CHARS).collect::<String>());
-    let misspelt = mistakes(configuration).map(|mistake| format!("flinkConfiguration: {mistake}"));
+    let misspelt = mistakes(configuration, node_keys).map(|mistake| format!("flinkConfiguration: {mistake}"));
     let foreign = foreign_key_warnings(configuration.keys().map(String::as_str));
     launch.chain(misspelt).take(MAX_WARNINGS).chain(foreign).collect()
 }
 
 /// Describes each key that is misspelt, or that only a node reads.
-fn mistakes(configuration: &BTreeMap<String, String>) -> impl Iterator<Item = String> {
+fn mistakes(configuration: &BTreeMap<String, String>, node_keys: &[&str]) -> impl Iterator<Item = String> {
     let known: Vec<_> = JobDefaults::rows().iter().map(|row| row.key).chain(RUN_KEYS).collect();
-    let node_keys: Vec<_> = NodeConfig::rows().iter().map(|row| row.key).collect();
     configuration.keys().filter_map(move |key| {
         if known.contains(&key.as_str()) || LaunchSettings::is_key(key) {
             return None;
         }
-        mistake(key, &known, &node_keys)
+        mistake(key, &known, node_keys)
     })
 }
 
@@ -123,7 +128,12 @@ mod tests {
     use super::*;
 
     fn warnings(keys: &[&str]) -> Vec<String> {
-        flink_warnings(&keys.iter().map(|&key| (key.into(), String::new())).collect(), &RunOptions::default())
+        let node_keys: Vec<_> = jobmaster::NodeConfig::rows().iter().map(|row| row.key).collect();
+        flink_warnings(
+            &keys.iter().map(|&key| (key.into(), String::new())).collect(),
+            &RunOptions::default(),
+            &node_keys,
+        )
     }
 
     #[test]

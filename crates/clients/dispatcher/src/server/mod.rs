@@ -1,7 +1,9 @@
 //! Starts and stops a dispatcher.
+//!
+//! 1. [`Dispatcher::bind`] binds the REST port, which determines the address to advertise.
+//! 2. The process registers under that address: with [`BoundDispatcher::register`], or through a node that it embeds.
+//! 3. [`BoundDispatcher::serve`] starts the REST server and the reconcilers.
 
-#[doc(alias = "JobMasterDispatcher")]
-pub(crate) mod hosting;
 mod port;
 pub(crate) mod registrar;
 pub(crate) mod status;
@@ -13,19 +15,21 @@ use client_runtime::body::Spool;
 use client_runtime::clock::MemberClock;
 use client_runtime::flink_leader;
 use client_runtime::node_api::NodeClient;
-use client_runtime::session::Session;
+use client_runtime::session::{Session, report_security, security_status};
 use client_runtime::settings::{CautiousSettings, published};
 use client_runtime::watch_cache::{WatchCache, with_known_nodes};
 use connections::{ListenerKind, TcpPort};
 use flink_api::cluster::Cluster;
-use jobmaster::{NodeConfig, WorkDir};
 use kv_client::{Batched, Kv};
+use records::record::Node;
 use server_runtime::net::{BindError, Binding, Listen};
+use server_runtime::security::SecurityOptions;
 use server_runtime::serve::serve_with;
-use server_runtime::{ConfigError, Metrics, Readiness, Rounds, Shutdown};
+use server_runtime::{Metrics, Readiness, Rounds, Shutdown};
 use thiserror::Error;
+use tokio::net::TcpListener;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::access::Gate;
 use crate::api::router;
@@ -44,8 +48,8 @@ use crate::reconcilers::runs::RunReconciler;
 use crate::reconcilers::schedules::ScheduleReconciler;
 use crate::reconcilers::secrets::SecretSweeper;
 use crate::reconcilers::{history_budget, indexer, node_probe, overload_report, run_holds, runner};
-use crate::server::hosting::{Hosting, Identity};
 use crate::server::port::RestPort;
+use crate::server::registrar::{LockedDirectory, Registrar};
 use crate::state::AppState;
 use crate::state::capacity::Capacity;
 use crate::state::history_metrics::HistoryMetrics;
@@ -78,9 +82,6 @@ pub enum StartError {
     /// The HTTP client for the node API could not be created.
     #[error("failed to create the HTTP client: {0}")]
     Client(#[from] reqwest::Error),
-    /// The embedded node failed to start.
-    #[error(transparent)]
-    Host(#[from] jobmaster::NodeError),
 }
 
 /// A running dispatcher.
@@ -95,46 +96,61 @@ pub struct Dispatcher {
     pub session: watch::Receiver<Option<Session>>,
     /// The registry that `/metrics` serves.
     pub metrics: Metrics,
-    /// The JobMasters hosted here, with `single.enable = false`.
-    pub node: Option<jobmaster::Node>,
+    /// The address of the node API, if the process embeds a node.
+    pub node_address: Option<SocketAddr>,
+}
+
+/// The settings that a dispatcher shares with the rest of its process.
+pub struct ProcessSettings {
+    /// The `security.*` and `tls.*` keys.
+    pub security: SecurityOptions,
+    /// The client of the Flink cluster, if one is configured.
+    pub flink: Option<Cluster>,
+    /// The config keys of nodes. A run that sets one is told where the key belongs.
+    pub node_keys: Vec<&'static str>,
+}
+
+/// The registration of the process in the store.
+pub struct Membership {
+    /// The current session, or `None` while the process is not registered.
+    pub session: watch::Receiver<Option<Session>>,
+    /// The id under which the dispatcher gives promises to nodes.
+    pub witness_id: String,
+    /// The cluster's time.
+    pub clock: MemberClock,
+    /// The address of the node API, if an embedded node holds the registration.
+    pub node_address: Option<SocketAddr>,
+}
+
+/// A dispatcher that has bound its REST port, and does not serve it yet.
+pub struct BoundDispatcher {
+    options: DispatcherOptions,
+    settings: ProcessSettings,
+    port: RestPort,
+    listener: TcpListener,
+    rest_address: SocketAddr,
+    advertised: String,
+    drained: CancellationToken,
+    /// Cancels `drained`, also if startup fails, when there are no requests to drain.
+    draining: DropGuard,
 }
 
 impl Dispatcher {
     /// Validates the options without starting anything.
-    pub fn check(options: &DispatcherOptions, host: &NodeConfig) -> Result<(), StartError> {
-        prepare(options, host)?;
-        if !options.single_enable {
-            jobmaster::Node::check(&hosting::node_options(options, host.clone()))?;
-        }
-        Ok(())
+    pub fn check(options: &DispatcherOptions, settings: &ProcessSettings) -> Result<(), StartError> {
+        prepare(options, &settings.security).map(drop)
     }
 
-    /// Binds the REST port, registers the process, and starts the server and the reconcilers, which run until
-    /// `shutdown`. `host` provides the security and Flink settings, and configures the embedded node if
-    /// `single.enable = false`.
-    pub async fn start(
-        kv: Arc<dyn Kv>,
+    /// Validates the options and binds the REST port.
+    pub async fn bind(
         options: DispatcherOptions,
-        host: NodeConfig,
-        shutdown: Shutdown,
-    ) -> Result<Self, StartError> {
-        Box::pin(Self::start_on(None, kv, options, host, shutdown)).await
-    }
-
-    /// Like [`Self::start`]. A dispatcher that hosts no JobMasters holds `directory` while it runs, so that its lease
-    /// can be released as soon as it is dead: by its successor, or by [`jobmaster::release_lease`].
-    pub async fn start_on(
-        directory: Option<WorkDir>,
-        kv: Arc<dyn Kv>,
-        options: DispatcherOptions,
-        host: NodeConfig,
-        shutdown: Shutdown,
-    ) -> Result<Self, StartError> {
-        let (port, flink) = prepare(&options, &host)?;
+        settings: ProcessSettings,
+    ) -> Result<BoundDispatcher, StartError> {
+        let port = prepare(&options, &settings.security)?;
         for warning in options.warnings() {
             tracing::warn!("{warning}");
         }
-        let listener = Binding::new(listen_of(&options)).protected(host.security.enable).bind().await?;
+        let listener = Binding::new(listen_of(&options)).protected(settings.security.enable).bind().await?;
         let rest_address = listener.local_addr().map_err(|source| BindError::Refused {
             addr: options.listen_rest,
             key: "listen.rest",
@@ -142,20 +158,74 @@ impl Dispatcher {
         })?;
         let url = port.url(rest_address);
         let advertised = if url.is_https() { url.absolute() } else { url.address() };
-        let (metrics, readiness) = (Metrics::new("dispatcher"), Readiness::new());
         let drained = CancellationToken::new();
-        // The guard also fires if startup fails, when there are no requests to drain.
         let draining = drained.clone().drop_guard();
-        let is_secured = host.security.enable;
-        let identity = Identity { security: Some(port.protection.security.clone()), directory };
-        let (Hosting { session, node }, witness_id, clock) =
-            hosting::start(kv.clone(), &options, host, &advertised, &shutdown, drained, identity).await?;
+        Ok(BoundDispatcher { options, settings, port, listener, rest_address, advertised, drained, draining })
+    }
+}
+
+impl BoundDispatcher {
+    /// Returns the options, which have passed their checks.
+    pub fn options(&self) -> &DispatcherOptions {
+        &self.options
+    }
+
+    /// Returns the address for the process's record: `HOST:PORT[/PREFIX]`, after `https://` if it uses TLS.
+    pub fn advertised(&self) -> &str {
+        &self.advertised
+    }
+
+    /// Returns a token that is cancelled at shutdown, once the REST server has finished its requests.
+    pub fn drained(&self) -> CancellationToken {
+        self.drained.clone()
+    }
+
+    /// Registers the process as a dispatcher that runs no node, and keeps it registered until `shutdown`.
+    pub fn register(
+        &self,
+        kv: Arc<dyn Kv>,
+        directory: Option<LockedDirectory>,
+        shutdown: &Shutdown,
+    ) -> Membership {
+        let name = self.options.node_name.clone();
+        let (sender, session) = watch::channel(None);
+        let mut node = registrar::record(&self.options, &self.advertised);
+        if let Some(directory) = &directory {
+            node.boot.clone_from(&directory.boot);
+        }
+        let instance = directory.as_ref().map_or(&node.boot, |directory| &directory.id);
+        let witness_id = Node::witness_id_of(&name, instance);
+        node.set_witness_id(Some(&witness_id));
+        if !self.settings.security.enable {
+            node.set_accounts(vec![connections::own_uid()]);
+        }
+        let security = self.port.protection.security.clone();
+        node.set_security(&security_status(&security));
+        tokio::spawn(report_security(kv.clone(), security, session.clone()));
+        let clock = MemberClock::start(kv.clone(), cluster_clock::Role::Dispatcher, &name, shutdown);
+        let registrar = Registrar { kv, name, node, ttl: self.options.lease, drained: self.drained() };
+        shutdown.spawn("registration", registrar.run_on(directory, clock.clone(), sender, shutdown.clone()));
+        Membership { session, witness_id, clock, node_address: None }
+    }
+
+    /// Starts the REST server and the reconcilers, which run until `shutdown`.
+    pub fn serve(
+        self,
+        kv: Arc<dyn Kv>,
+        membership: Membership,
+        shutdown: Shutdown,
+    ) -> Result<Dispatcher, StartError> {
+        let Self { options, settings, port, listener, rest_address, advertised, draining, .. } = self;
+        let Membership { session, witness_id, clock, node_address } = membership;
+        let (url, is_secured) = (port.url(rest_address), settings.security.enable);
+        let (metrics, readiness) = (Metrics::new("dispatcher"), Readiness::new());
         let watch_cache = start_cache(kv.clone(), readiness.clone(), &metrics, &shutdown);
         let mut app =
             app_state((kv, clock), options, &advertised, session.clone(), &metrics, watch_cache, &shutdown)?;
         app.nodes = NodeClient::with_transport(app.mirror.views(), port.protection.transport())?
             .called_by(&format!("dispatcher {}", app.options.node_name));
-        app.flink = flink.map(Arc::new);
+        app.flink = settings.flink.map(Arc::new);
+        app.node_keys = settings.node_keys.into();
         app.promises = Arc::new(PromiseLog::new(witness_id));
         if let Some(flink) = app.flink.clone() {
             let (kv, end) = (app.kv.clone(), shutdown.token());
@@ -184,7 +254,7 @@ impl Dispatcher {
             drop(draining);
         });
         tracing::info!(address = %rest_address, advertised, "serving the REST API");
-        Ok(Self { rest_address, advertised: url.address(), service, session, metrics, node })
+        Ok(Dispatcher { rest_address, advertised: url.address(), service, session, metrics, node_address })
     }
 }
 
@@ -228,11 +298,8 @@ fn rest_service(
     router::outage::service(app, routes, in_outage)
 }
 
-/// Validates the dispatcher's own options, and loads the TLS files of its port and of its Flink client.
-fn prepare(
-    options: &DispatcherOptions,
-    host: &NodeConfig,
-) -> Result<(RestPort, Option<Cluster>), StartError> {
+/// Validates the dispatcher's own options, and loads the TLS files of its port.
+fn prepare(options: &DispatcherOptions, security: &SecurityOptions) -> Result<RestPort, StartError> {
     options.check().map_err(StartError::Options)?;
     records::names::check_node(&options.node_name)
         .map_err(|rejection| StartError::Options(format!("node.name: {rejection}")))?;
@@ -242,12 +309,10 @@ fn prepare(
     if !options.secrets_key_file.as_os_str().is_empty() {
         SecretKeys::read(&options.secrets_key_file).ring().map_err(StartError::Options)?;
     }
-    let invalid = |error: ConfigError| StartError::Options(error.to_string());
-    let flink = host.flink_cluster().map_err(invalid)?;
-    if !host.security.enable {
+    if !security.enable {
         listen_of(options).check()?;
     }
-    Ok((RestPort::load(options, &host.security).map_err(invalid)?, flink))
+    RestPort::load(options, security).map_err(|error| StartError::Options(error.to_string()))
 }
 
 fn listen_of(options: &DispatcherOptions) -> Listen {
@@ -287,6 +352,7 @@ fn app_state(
         mirror: watch_cache,
         last_jobs: JobCache::default(),
         flink: None,
+        node_keys: Arc::default(),
         applications: Arc::default(),
         failing: Arc::default(),
         named: Arc::default(),

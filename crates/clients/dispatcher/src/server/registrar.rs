@@ -1,4 +1,4 @@
-//! Keeps the dispatcher registered under a lease.
+//! Keeps a dispatcher that runs no node registered under a lease.
 //!
 //! The runs that it drives are attached to the lease, so other dispatchers adopt them if it fails or is partitioned.
 //! After it loses the lease or its record, it registers again with a new incarnation.
@@ -8,13 +8,27 @@ use std::time::Duration;
 
 use client_runtime::clock::MemberClock;
 use client_runtime::session::{KeepAlive, Registration, Session, until_drained};
-use jobmaster::WorkDir;
+use client_runtime::settings::published;
 use kv_client::Kv;
-use records::record::Node;
+use records::record::{Capability, Node, Role};
 use server_runtime::Shutdown;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
+
+use crate::config::DispatcherOptions;
+
+/// A directory whose lock proves that the earlier processes of this dispatcher are dead.
+pub struct LockedDirectory {
+    /// The directory's random id, from which the witness id is derived.
+    pub id: String,
+    /// The random id of this process's run.
+    pub boot: String,
+    /// The boot ids of the earlier processes, whose leases this one may revoke.
+    pub predecessors: Vec<String>,
+    /// Called once their registrations are gone. It owns the lock, and is dropped when the registration ends.
+    pub forget_predecessors: Box<dyn Fn() + Send + Sync>,
+}
 
 /// The task that maintains a dispatcher's registration.
 pub(crate) struct Registrar {
@@ -39,7 +53,7 @@ impl Registrar {
     /// It first revokes the lease of an earlier process on `directory`, whose lock it holds.
     pub(crate) async fn run_on(
         mut self,
-        directory: Option<WorkDir>,
+        directory: Option<LockedDirectory>,
         clock: MemberClock,
         session: watch::Sender<Option<Session>>,
         shutdown: Shutdown,
@@ -60,7 +74,7 @@ impl Registrar {
                 registered = registration.register(|| (), |_| ()) => registered.session,
             };
             if let Some(directory) = &directory {
-                directory.forget_predecessors();
+                (directory.forget_predecessors)();
             }
             session.send_replace(Some(held.clone()));
             tracing::info!(
@@ -87,4 +101,29 @@ impl Registrar {
             tracing::warn!(node = held.me.node, "lost the node lease; registering again");
         }
     }
+}
+
+/// Builds the node record of a dispatcher that runs no node.
+pub(super) fn record(options: &DispatcherOptions, advertised: &str) -> Node {
+    let mut node = Node {
+        roles: vec![Role::Dispatcher],
+        rest_address: None,
+        node_address: None,
+        slots: 0,
+        version: server_runtime::version::get().to_owned(),
+        java: None,
+        single_enable: Some(options.single_enable),
+        boot: format!("{:032x}", rand::random::<u128>()),
+        // The registrar sets it, once it has the cluster's time.
+        started_at_ms: 0,
+        work_dir: None,
+        flink: None,
+        flink_home: None,
+        stopping: false,
+        extra: Default::default(),
+    };
+    node.set_rest_url(advertised);
+    node.set_settings(&published(options));
+    node.advertise(Capability::LEDGERS);
+    node
 }

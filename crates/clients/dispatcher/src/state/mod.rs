@@ -81,6 +81,8 @@ pub(crate) struct AppState {
     pub nodes: NodeClient,
     /// The Flink cluster that this dispatcher proxies, if any.
     pub flink: Option<Arc<Cluster>>,
+    /// The config keys of nodes, which have no effect in a run.
+    pub node_keys: Arc<[&'static str]>,
     /// The clients of the Flink applications that were requested.
     pub(crate) applications: Arc<ApplicationClients>,
     /// The reconcilers of the cluster that keep failing.

@@ -48,7 +48,7 @@ async fn no_route_sends_100_continue_for_an_oversized_body() {
     let op = begun.json["op"].as_str().unwrap_or_else(|| panic!("{}", begun.text));
     // REST requests go to the dispatcher with Flink, and node requests to the dispatcher that runs a node.
     let rest = cluster.dispatchers[1].rest_address;
-    let node = cluster.dispatchers[0].node.as_ref().unwrap().address();
+    let node = cluster.dispatchers[0].node_address.unwrap();
     let job = "a".repeat(32);
     for (address, route, content_type, wanted) in [
         (rest, "POST /jars/upload", FORM, 413),

@@ -171,7 +171,7 @@ async fn invalid_restart_defaults_are_rejected_at_startup() {
     disable_node(&mut options);
     let kv = Arc::new(kv_client::mem::MemKv::new());
     let started =
-        dispatcher::Dispatcher::start(kv, options, Default::default(), server_runtime::Shutdown::new()).await;
+        hosting::start(kv, options, Default::default(), None, server_runtime::Shutdown::new()).await;
     let text = started.err().expect("the dispatcher must fail to start").to_string();
     assert!(text.contains("exponential-delay.max-backoff = \"1 ms\""), "{text}");
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dispatcher::{Dispatcher, DispatcherOptions};
+use dispatcher::DispatcherOptions;
 use jobmaster::NodeConfig;
 use serde_json::json;
 
@@ -92,7 +92,7 @@ fn an_invalid_url_is_rejected_with_its_config_key() {
             public_url: public.into(),
             ..Default::default()
         };
-        let found = Dispatcher::check(&options, &NodeConfig::default()).unwrap_err().to_string();
+        let found = hosting::check(&options, &NodeConfig::default()).unwrap_err().to_string();
         assert!(found.starts_with(error), "{found}");
     }
 }

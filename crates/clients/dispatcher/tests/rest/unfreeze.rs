@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use client_runtime::session::Registration;
-use dispatcher::{Dispatcher, DispatcherOptions};
+use dispatcher::DispatcherOptions;
 use jobmaster::NodeConfig;
 use kv_client::{Kv as _, MemKv, TypedKey as _};
 use kv_types::PutRequest;
@@ -54,7 +54,7 @@ async fn a_dispatcher_takes_no_lease_while_frozen_and_registers_right_after_the_
             listen_node: Some(testkit::own_port()),
             ..NodeConfig::default()
         };
-        dispatchers.push(Dispatcher::start(kv.clone(), options, host, shutdown.clone()).await.unwrap());
+        dispatchers.push(hosting::start(kv.clone(), options, host, None, shutdown.clone()).await.unwrap());
     }
     let mut sessions: Vec<_> = dispatchers.iter().map(|dispatcher| dispatcher.session.clone()).collect();
     // A fixed sleep, because the test checks that nothing happens in this time.

@@ -28,7 +28,7 @@ async fn start_dispatcher(kv: Arc<dyn Kv>, dir: &Path, shutdown: &Shutdown) -> D
         single_enable: true,
         ..DispatcherOptions::default()
     };
-    Dispatcher::start(kv, options, NodeConfig::default(), shutdown.clone()).await.unwrap()
+    hosting::start(kv, options, NodeConfig::default(), None, shutdown.clone()).await.unwrap()
 }
 
 /// Returns the key and the record of a failed job, as the previous release wrote it. The record has about 8 KB.

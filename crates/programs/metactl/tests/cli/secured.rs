@@ -6,7 +6,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use dispatcher::{Dispatcher, DispatcherOptions};
+use dispatcher::DispatcherOptions;
 use jobmaster::{Node, NodeConfig, NodeOptions, SandboxConfig};
 use kv_client::{EtcdKv, EtcdOptions, Kv, KvError};
 use replica::{Replica, ReplicaOptions};
@@ -85,7 +85,7 @@ async fn commands_work_with_certificates_and_tokens_on_a_secured_cluster() {
         ..DispatcherOptions::default()
     };
     let (kv, host) = client_and_host("d1", Role::Dispatcher);
-    let dispatcher = Dispatcher::start(kv, options, host, shutdown.clone()).await.unwrap();
+    let dispatcher = hosting::start(kv, options, host, None, shutdown.clone()).await.unwrap();
     let (kv, host) = client_and_host("n1", Role::Node);
     let options = NodeOptions { name: "n1".into(), slots: 1, host, ..NodeOptions::default() };
     let node = Node::start(kv, options, shutdown.clone()).await.unwrap();

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use dispatcher::{Dispatcher, DispatcherOptions};
+use dispatcher::DispatcherOptions;
 use jobmaster::{NodeConfig, NodeError, WorkDir};
 use server_runtime::{BootArgs, Shutdown, telemetry::LogConfig};
 use tls_kit::Role;
@@ -13,7 +13,7 @@ use super::{
 use crate::supervisor::sibling::Supervisor;
 
 server_runtime::config! {
-    /// A dispatcher's config. The `host` keys for jobs and packages apply only while it also acts as a node.
+    /// A dispatcher's config. The keys for jobs and packages apply only while it also acts as a node.
     pub struct DispatcherRole {
         include { log: LogConfig, store: StoreConfig, dispatcher: DispatcherOptions, node: NodeConfig }
     }
@@ -40,7 +40,7 @@ impl DispatcherRole {
 
 fn check(config: &DispatcherRole) -> anyhow::Result<()> {
     store(&config.store, &config.node.security.load(Role::Dispatcher)?, dispatcher::limits::STORE_DEADLINE)?;
-    Ok(Dispatcher::check(&config.dispatcher, &config.node)?)
+    hosting::check(&config.dispatcher, &config.node)
 }
 
 /// Runs a dispatcher until it receives SIGTERM, SIGINT or SIGUSR2.
@@ -70,8 +70,7 @@ pub(crate) async fn run(args: &BootArgs) -> anyhow::Result<()> {
         adopt_orphans();
         None
     };
-    let dispatcher =
-        Dispatcher::start_on(directory, kv, config.dispatcher, config.node, shutdown.clone()).await?;
+    let dispatcher = hosting::start(kv, config.dispatcher, config.node, directory, shutdown.clone()).await?;
     if until_registered(dispatcher.session.clone(), &shutdown).await {
         announce_ready("dispatcher", &format!("rest={}://{}", security.scheme(), dispatcher.rest_address));
     }

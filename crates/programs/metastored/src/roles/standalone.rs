@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, path::PathBuf};
 
 use anyhow::Context as _;
-use dispatcher::{Dispatcher, DispatcherOptions, JobDefaults};
+use dispatcher::{DispatcherOptions, JobDefaults};
 use jobmaster::NodeConfig;
 use replica::ReplicaOptions;
 use server_runtime::security::Security;
@@ -113,7 +113,7 @@ impl StandaloneRole {
     fn check(&self) -> anyhow::Result<()> {
         self.security()?;
         self.replica().check()?;
-        Ok(Dispatcher::check(&self.dispatcher(), &self.node())?)
+        hosting::check(&self.dispatcher(), &self.node())
     }
 
     fn node(&self) -> NodeConfig {
@@ -141,7 +141,7 @@ pub(crate) async fn run(args: &BootArgs, ports: Ports) -> anyhow::Result<()> {
     let security = config.security()?;
     let kv = store(&own, &security, dispatcher::limits::STORE_DEADLINE)?;
     let consumers = Shutdown::new();
-    let dispatcher = Dispatcher::start(kv, config.dispatcher(), config.node(), consumers.clone()).await?;
+    let dispatcher = hosting::start(kv, config.dispatcher(), config.node(), None, consumers.clone()).await?;
     tokio::select! {
         () = replica.ready() => {}
         () = shutdown.begun() => {}

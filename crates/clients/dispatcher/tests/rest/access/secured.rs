@@ -137,7 +137,7 @@ impl SecuredCluster {
         security.enable = true;
         security.crl_file = self.pki.crl_file();
         let kv = self.roles.restrict(Caller::Dispatcher, kv);
-        let dispatcher = Dispatcher::start(kv, options, host, self.shutdown.clone()).await.unwrap();
+        let dispatcher = hosting::start(kv, options, host, None, self.shutdown.clone()).await.unwrap();
         let mut session = dispatcher.session.clone();
         tokio::time::timeout(WAIT_TIMEOUT, session.wait_for(Option::is_some)).await.unwrap().unwrap();
         self.dispatchers.push(dispatcher);

@@ -4,7 +4,7 @@
 use std::fs;
 use std::time::{Duration, SystemTime};
 
-use dispatcher::{Dispatcher, DispatcherOptions};
+use dispatcher::DispatcherOptions;
 use futures_util::future::join_all;
 use jobmaster::NodeConfig;
 use testkit::eventually_async;
@@ -172,7 +172,7 @@ fn invalid_tls_settings_fail_at_startup_with_a_one_line_error() {
     let check = |change: Change<'_>| {
         let (mut options, mut host) = cluster.config("d1", good.clone());
         change(&mut options, &mut host);
-        Dispatcher::check(&options, &host).map_err(|error| error.to_string())
+        hosting::check(&options, &host).map_err(|error| error.to_string())
     };
     let cases: [(Change<'_>, &str); 10] = [
         (&|_, host| host.security.key_file = other.key_file.clone(), "does not match"),

@@ -81,7 +81,7 @@ impl TlsCluster {
     }
 
     async fn start(&self, (options, host): (DispatcherOptions, NodeConfig)) -> Dispatcher {
-        let started = Dispatcher::start(Arc::new(self.kv.clone()), options, host, self.shutdown.clone());
+        let started = hosting::start(Arc::new(self.kv.clone()), options, host, None, self.shutdown.clone());
         let dispatcher = started.await.unwrap();
         until_registered(dispatcher.session.clone()).await;
         dispatcher
@@ -126,7 +126,7 @@ async fn until_registered(mut session: watch::Receiver<Option<Session>>) {
 
 /// Returns the REST port and the node port. Both serve `/reconcilers`.
 fn ports(dispatcher: &Dispatcher) -> [SocketAddr; 2] {
-    [dispatcher.rest_address, dispatcher.node.as_ref().unwrap().address()]
+    [dispatcher.rest_address, dispatcher.node_address.unwrap()]
 }
 
 /// The status of a [`Reply`] if the connection or the TLS handshake failed.

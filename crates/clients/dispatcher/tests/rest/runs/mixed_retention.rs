@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dispatcher::{Dispatcher, DispatcherOptions};
+use dispatcher::DispatcherOptions;
 use jobmaster::NodeConfig;
 use kv_client::Kv as _;
 use kv_types::{Op, Txn};
@@ -31,7 +31,8 @@ async fn start_and_stop_default_dispatcher(cluster: &Cluster) {
     };
     disable_node(&mut options);
     let kv = Arc::new(cluster.kv.clone());
-    let mut started = Dispatcher::start(kv, options, NodeConfig::default(), shutdown.clone()).await.unwrap();
+    let mut started =
+        hosting::start(kv, options, NodeConfig::default(), None, shutdown.clone()).await.unwrap();
     tokio::time::timeout(WAIT_TIMEOUT, started.session.wait_for(Option::is_some)).await.unwrap().unwrap();
     shutdown.finish(WAIT_TIMEOUT).await;
 }

@@ -117,7 +117,7 @@ impl Cluster {
         disable_node(&mut options);
         change(&mut options);
         let kv = self.restrict(kv);
-        let dispatcher = Dispatcher::start(kv, options, host, self.shutdown.clone()).await.unwrap();
+        let dispatcher = hosting::start(kv, options, host, None, self.shutdown.clone()).await.unwrap();
         let mut session = dispatcher.session.clone();
         tokio::time::timeout(WAIT_TIMEOUT, session.wait_for(Option::is_some)).await.unwrap().unwrap();
         self.dispatchers.push(dispatcher);
@@ -177,7 +177,7 @@ impl Cluster {
         assert!(!options.single_enable, "a dispatcher must run a node by default");
         let kv = Arc::new(self.kv.clone());
         let kv = self.restrict(kv);
-        let dispatcher = Dispatcher::start(kv, options, host, self.shutdown.clone()).await.unwrap();
+        let dispatcher = hosting::start(kv, options, host, None, self.shutdown.clone()).await.unwrap();
         let mut session = dispatcher.session.clone();
         tokio::time::timeout(WAIT_TIMEOUT, session.wait_for(Option::is_some)).await.unwrap().unwrap();
         self.dispatchers.push(dispatcher);

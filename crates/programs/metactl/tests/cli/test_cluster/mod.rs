@@ -103,7 +103,7 @@ impl TestCluster {
             ..DispatcherOptions::default()
         };
         change(&mut options);
-        let dispatcher = Dispatcher::start(dispatcher_kv, options, host, shutdown.clone()).await.unwrap();
+        let dispatcher = hosting::start(dispatcher_kv, options, host, None, shutdown.clone()).await.unwrap();
         // The dispatcher has a session once it has registered in the store.
         let mut session = dispatcher.session.clone();
         tokio::time::timeout(TIMEOUT, session.wait_for(Option::is_some)).await.unwrap().unwrap();
