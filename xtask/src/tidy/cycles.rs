@@ -13,6 +13,7 @@ use crate::tools;
 /// A crate that does not exist is skipped.
 const CRATES: &[&str] = &[
     "domain/client-runtime",
+    "clients/coordinator",
     "clients/dispatcher",
     "domain/package-files",
     "clients/jobmaster",

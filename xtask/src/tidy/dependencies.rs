@@ -70,6 +70,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "records",
             "package-files",
             "flink-api",
+            "rest-types",
             "server-runtime",
             "connections",
             "retry-policy",
@@ -77,8 +78,22 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     (
+        "coordinator",
+        &[
+            "client-runtime",
+            "records",
+            "rest-types",
+            "kv-client",
+            "kv-types",
+            "package-files",
+            "server-runtime",
+            "retry-policy",
+        ],
+    ),
+    (
         "jobmaster",
         &[
+            "coordinator",
             "cluster-clock",
             "job-guard",
             "client-runtime",
@@ -194,7 +209,10 @@ const RESTRICTED: &[(&str, &[&str])] = &[
     ("rcgen", &["tls-kit"]),
     ("backon", &["retry-policy"]),
     ("bincode", &["kv-types"]),
-    ("prometheus-client", &["server-runtime", "replica", "dispatcher", "jobmaster", "metactl"]),
+    (
+        "prometheus-client",
+        &["server-runtime", "replica", "dispatcher", "coordinator", "jobmaster", "metactl"],
+    ),
 ];
 
 /// The crates without I/O, clocks, threads or randomness.

@@ -1,5 +1,5 @@
-//! Runs a node: it stores packages and runs jobs, with one JobMaster for each job. Start one with
-//! [`Node::start`].
+//! Runs a node: it registers in the store and runs jobs, with one JobMaster for each job. Start one with [`Node::start`].
+//! The node stores packages and coordinates their creation through the crate `coordinator`.
 //!
 //! Each module imports only from the modules listed below it:
 //!
@@ -7,10 +7,8 @@
 //! node         startup, registration, lease renewal and shutdown; releasing the lease of a dead process
 //! api          the node's HTTP API
 //! job          claims jobs; a JobMaster takes one from the claim to its final record
-//! packages     the package agent, the deploy and register coordinators, repair, garbage collection
 //! state        the state that all of the above share
 //! flink_state  lists and deletes the checkpoints in the state directory; inspects the one that a job is to start from
-//! transfer     package uploads and blob fan-out
 //! engine       turns a job into a program to start: a Java process or a Flink submission
 //! supervisor   the node's side of job guards: attempts, control pipes, handover, the work directory
 //! sandbox      what a sandboxed job may see, and as which user it runs
@@ -22,7 +20,6 @@
 //! transaction checks its preconditions in the store.
 
 mod api;
-mod blocking;
 mod config;
 mod engine;
 mod flink_state;
@@ -31,14 +28,11 @@ mod job;
 mod mounts;
 mod node;
 mod node_error;
-mod packages;
 #[cfg(test)]
 mod recorded;
-mod reread;
 mod sandbox;
 mod state;
 mod supervisor;
-mod transfer;
 
 pub use client_runtime::CreatedBy;
 pub use client_runtime::session::Session;
@@ -54,6 +48,5 @@ pub use node::release::{
     prepare_unit_for_successor, release_lease,
 };
 pub use node_error::NodeError;
-pub use packages::copy::to_record as manifest_record;
 pub use supervisor::orphans::adopt_orphans;
 pub use supervisor::work_dir::WorkDir;

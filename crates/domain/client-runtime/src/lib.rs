@@ -13,15 +13,20 @@
 //! | [`port`] | loads the TLS settings and the browser guard of an HTTP port |
 //! | [`accounts`] | keeps the host's other accounts off the ports of a cluster that is not secured |
 //! | [`body`] | receives multipart request bodies |
+//! | [`reread`] | reads many keys in pages, or only those that have changed |
+//! | [`locks`], [`blocking`] | provide a lock for each id; run blocking work off the async threads |
 
 pub mod accounts;
+pub mod blocking;
 pub mod body;
 pub mod clock;
 pub mod flink_leader;
 mod job_settings;
+pub mod locks;
 pub mod node_api;
 pub mod port;
 pub mod reconciler;
+pub mod reread;
 pub mod retention;
 pub mod session;
 pub mod settings;

@@ -6,7 +6,8 @@ use std::path::Path;
 const PAGE: &str = include_str!("../../../../../docs/reference/error-codes.md");
 
 /// The crates that define codes. They are string literals, so the test searches the source for them.
-const CRATES: [&str; 5] = [
+const CRATES: [&str; 6] = [
+    "clients/coordinator",
     "clients/dispatcher",
     "domain/package-files",
     "clients/jobmaster",

@@ -8,12 +8,11 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
+use client_runtime::node_api::error::ApiError;
 use client_runtime::port::MEMBER_ROLES;
 use server_runtime::audit::Audit;
 use server_runtime::serve::Peer;
 use tls_kit::Role;
-
-use crate::api::error::ApiError;
 
 /// The port's name in logs.
 pub(crate) const LISTENER: &str = "node";

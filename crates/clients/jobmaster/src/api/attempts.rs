@@ -6,12 +6,12 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
+use client_runtime::blocking::blocking;
+use client_runtime::node_api::error::{ApiError, bad_request};
 use records::JobId;
 use rest_types::NodeJobs;
 use tokio::time::{sleep, timeout};
 
-use super::error::{ApiError, bad_request};
-use crate::blocking::blocking;
 use crate::job::kills;
 use crate::state::NodeState;
 use crate::supervisor::pipes::AttemptName;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use client_runtime::blocking::blocking;
+use client_runtime::node_api::error::ApiError;
 use job_guard::spec::AttemptDir;
 use records::JobId;
 
-use crate::api::error::ApiError;
-use crate::blocking::blocking;
 use crate::engine::flink::application::metrics;
 use crate::state::NodeState;
 

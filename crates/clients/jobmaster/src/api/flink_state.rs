@@ -7,6 +7,8 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
+use client_runtime::blocking::blocking;
+use client_runtime::node_api::error::{ApiError, disk_failed};
 use client_runtime::node_api::{
     EarlierFiles, EarlierQuery, OccupancyQuery, StartQuery, StartReport, StateDeletion, StateFailures,
     StateListing,
@@ -15,8 +17,6 @@ use records::Rejection;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use crate::api::error::{ApiError, disk_failed};
-use crate::blocking::blocking;
 use crate::flink_state::{StateDir, start::inspect};
 use crate::sandbox::state::StateAccess;
 use crate::state::NodeState;

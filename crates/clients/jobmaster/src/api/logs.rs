@@ -11,13 +11,13 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use client_runtime::blocking::blocking;
+use client_runtime::node_api::error::{ApiError, bad_request, disk_failed, not_found};
 use client_runtime::node_api::{LOG_OFFSET, LOG_SIZE};
 use job_guard::logs;
 use records::JobId;
 use serde::Deserialize;
 
-use crate::api::error::{ApiError, bad_request, disk_failed, not_found};
-use crate::blocking::blocking;
 use crate::config::limits::{ATTEMPTS_KEPT, LOG_RESPONSE_BYTES};
 use crate::job::files::freed;
 use crate::state::NodeState;

@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use retry_policy::Policy;
-
 /// Number of attempts per job whose output a node keeps. Older ones are deleted when a new one starts.
 pub(crate) const ATTEMPTS_KEPT: usize = 5;
 /// Maximum lines of stderr in a failure cause.
@@ -31,24 +29,8 @@ pub(crate) const CANCELLING_WRITE: Duration = Duration::from_millis(300);
 /// Delay before a job is placed again if its package could not be fetched or its job guard did not start. Also the
 /// delay before a job is released whose guard died right after it started.
 pub const RELEASE_PAUSE: Duration = Duration::from_secs(2);
-/// The delay before the package agent retries a failed task. A fetch without a source asks every node.
-pub(crate) const FETCH_BACKOFF: Policy = Policy::new(Duration::from_secs(10), Duration::from_secs(300));
-/// Maximum damaged files listed in the response to a verification. The rest are only counted.
-pub(crate) const VERIFY_ROWS: usize = 1000;
-/// Default deadline of a pull.
-pub(crate) const PULL_DEADLINE: Duration = Duration::from_secs(300);
-/// Interval at which a node compares its disk with the records, even if nothing changed.
+/// Interval at which a node compares its jobs and their files with the records, even if nothing changed.
 pub(crate) const RESCAN_EVERY: Duration = Duration::from_secs(30);
-/// Maximum interval between garbage collections of the package directory.
-pub(crate) const LEFTOVERS_EVERY: Duration = Duration::from_secs(60);
-/// Minimum interval between garbage collections, because each one scans all blobs.
-pub(crate) const LEFTOVERS_PAUSE: Duration = Duration::from_secs(2);
-/// Default deadline of a create.
-pub(crate) const CREATE_DEADLINE: Duration = Duration::from_secs(300);
-/// Maximum deadline that a client may request.
-pub(crate) const CREATE_DEADLINE_MAX: Duration = Duration::from_secs(3600);
-/// How long a coordinator waits for a rollback to finish before it responds.
-pub(crate) const UNDO_WAIT: Duration = Duration::from_secs(5);
 /// How long the final writes of a stopping node may take.
 pub(crate) const LAST_WRITES: Duration = Duration::from_secs(3);
 /// How long a stopping node tries to mark its registration as stopping before it releases its jobs.
@@ -63,22 +45,10 @@ pub(crate) const RECHECK_EVERY: Duration = Duration::from_secs(1);
 pub(crate) const IDLE_RECHECK_EVERY: Duration = Duration::from_secs(10);
 /// How long the watch cache holds a package that a task has asked for. It outlasts a write that the task has abandoned.
 pub(crate) const REQUESTED_PACKAGE_KEPT: Duration = Duration::from_secs(60);
-/// The maximum number of nodes that are asked at the same time which files they have.
-pub(crate) const MAX_ASKED_NODES: usize = 16;
 /// How long a watch may lag behind the store before the watch cache is loaded again.
 pub(crate) const MAX_WATCH_LAG: Duration = Duration::from_secs(10);
 /// The pause for each job whose output is checked and kept, which limits pruning to 125 such jobs a second.
 pub(crate) const PRUNE_PAUSE: Duration = Duration::from_millis(8);
-/// How long an incomplete upload may be idle before the create is rolled back.
-pub(crate) const UPLOAD_ABANDONED: Duration = Duration::from_secs(60);
-/// The standby copies an upload only if the package has at least this size. A smaller one is quickly sent again.
-pub(crate) const STANDBY_MIN_BYTES: u64 = 1 << 20;
-/// Interval at which the standby asks the coordinator for new bytes. About this much of an upload is lost in a failover.
-pub(crate) const STANDBY_POLL: Duration = Duration::from_millis(250);
-/// How long the store keeps the outcome of a create that has a request id.
-pub(crate) const REQUEST_KEPT: Duration = Duration::from_secs(24 * 3600);
-/// Maximum length of a client's request id, in bytes.
-pub(crate) const MAX_REQUEST_ID: usize = 128;
 
 /// Interval at which an attempt that is waiting to start checks whether the lease has been renewed.
 pub(crate) const RENEWAL_POLL: Duration = Duration::from_millis(20);

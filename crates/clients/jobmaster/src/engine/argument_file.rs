@@ -11,6 +11,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use client_runtime::blocking::blocking;
 use job_guard::logs;
 use job_guard::spec::{AttemptDir, Limits, Spec};
 use tokio::sync::OnceCell;
@@ -19,7 +20,6 @@ use super::flink::conf::write_private;
 use super::helper::{Helper, Program};
 use super::process::find_program;
 use super::self_test::job_variables;
-use crate::blocking::blocking;
 use crate::config::NodeOptions;
 use crate::sandbox::{inherited_variables, java_paths};
 

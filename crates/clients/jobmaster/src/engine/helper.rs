@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use client_runtime::blocking::blocking;
 use job_guard::control::Order;
 use job_guard::remove::remove_tree;
 use job_guard::spec::{ATTEMPT_VERSION, AttemptDir, ExitRecord, Limits, Spec};
@@ -12,7 +13,6 @@ use job_guard::tree::MARK;
 use tokio::time::timeout;
 
 use super::locale;
-use crate::blocking::blocking;
 use crate::config::NodeOptions;
 use crate::sandbox::Sandbox;
 use crate::supervisor::attempt::Attempt;

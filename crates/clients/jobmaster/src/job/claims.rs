@@ -87,7 +87,7 @@ impl<'a> Claims<'a> {
         }
         let me = &self.session.me;
         let scope = Scope::default().and_key(&NodeKey::new(&me.node));
-        let write = self.node.commit(self.session, &scope, |view| say_stopping(view, me));
+        let write = self.session.commit(&*self.node.kv, &scope, |view| say_stopping(view, me));
         match timeout(SAY_STOPPING, write).await {
             Ok(Ok(())) => {}
             Ok(Err(rejection)) => {

@@ -3,10 +3,10 @@
 //! Such an attempt does not count, and the job is repeated elsewhere. That needs both a failed self-test and evidence from
 //! the attempt itself that main() has not started: Java may have broken while main() ran.
 
+use client_runtime::blocking::blocking;
 use job_guard::spec::{AttemptDir, ExitRecord};
 use records::record::Job;
 
-use crate::blocking::blocking;
 use crate::config::limits::MAX_FALSE_STARTS;
 use crate::engine::flink::application::log::was_killed;
 use crate::job::owner::Owner;

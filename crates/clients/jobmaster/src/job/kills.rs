@@ -5,12 +5,12 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
+use client_runtime::blocking::blocking;
 use job_guard::spec::AttemptDir;
 use kv_types::Revision;
 use records::JobId;
 use records::record::{Exit, ExitClass};
 
-use crate::blocking::blocking;
 use crate::engine::failure;
 
 fn file_name(epoch: Revision) -> String {

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use client_runtime::blocking::blocking;
 use client_runtime::now_ms;
+use coordinator::mark_corrupt;
 use job_guard::extras::{Extras, Secrets};
 use job_guard::spec::{AttemptDir, Spec};
 use records::jobs::{LaunchSettings, warn};
@@ -11,7 +13,6 @@ use records::record::{Exit, ExitClass, Job, JobRole};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use crate::blocking::blocking;
 use crate::config::limits::MAX_FALSE_STARTS;
 use crate::engine::failure;
 use crate::engine::flink::application::direct;
@@ -20,7 +21,6 @@ use crate::engine::process::{LaunchError, Passing, Start};
 use crate::job::owner::Owner;
 use crate::job::running::right_to_run;
 use crate::job::stop_reason::{StopReason, until_stop_reason};
-use crate::packages::repair::mark_corrupt;
 use crate::supervisor::attempt::{Attempt, drop_old_attempts, drop_stale_attempt};
 use crate::supervisor::handover::Handover;
 use crate::supervisor::shipping;
@@ -132,7 +132,7 @@ pub(super) async fn blocked(owner: &Owner, job: &Job, launch_error: LaunchError)
         LaunchError::Java(exit) if others_have_java(owner) => not_started(job, exit),
         LaunchError::Java(exit) => StopReason::failed(exit, false),
         LaunchError::Package(package, exit) => {
-            match mark_corrupt(&owner.node, &owner.session, &package, &exit.text).await {
+            match mark_corrupt(&owner.node.packages, &owner.session, &package, &exit.text).await {
                 Ok(_) => not_started(job, exit),
                 Err(rejection) => rejection.into(),
             }
@@ -208,7 +208,7 @@ pub(super) async fn make_ready<T: Send + 'static>(
         drop_stale_attempt(&dir, epoch);
         make(Start {
             options: &node.options,
-            store: &node.store,
+            store: &node.packages.store,
             id: &id,
             job: &job,
             attempt,

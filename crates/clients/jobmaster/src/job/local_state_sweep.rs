@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use client_runtime::blocking::blocking;
 use kv_client::Kv;
 use kv_types::limits::MAX_TXN_OPS;
 use records::keys::JobKey;
@@ -11,7 +12,6 @@ use records::{JobId, Scope, View};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::blocking::blocking;
 use crate::engine::flink::application::local_state;
 
 const INTERVAL: Duration = Duration::from_secs(5);

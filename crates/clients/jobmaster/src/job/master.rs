@@ -18,6 +18,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use client_runtime::retention::Retention;
+use coordinator::UsageGuard;
 use records::View;
 use records::record::JobRole;
 use tokio::time::Instant;
@@ -31,7 +32,6 @@ use crate::job::owner::Owner;
 use crate::job::process;
 use crate::job::start::Starter;
 use crate::state::kept::RunningAttempt;
-use crate::state::usage::UsageGuard;
 
 /// Supervises one claimed job.
 pub(crate) struct JobMaster {
@@ -81,7 +81,8 @@ impl JobMaster {
         tracing::Span::current().record("trigger", job.trigger.as_str());
         // The local usage counts are taken before the store records the uses, and held until no process is left.
         let ops: BTreeSet<&str> = job.packages().map(|package| package.op.as_str()).collect();
-        let holds: Vec<UsageGuard> = ops.into_iter().map(|op| owner.node.usage_counts.hold(op)).collect();
+        let holds: Vec<UsageGuard> =
+            ops.into_iter().map(|op| owner.node.packages.usage_counts.hold(op)).collect();
         let (test, began) = (owner.node.self_tests.of(&job), Instant::now());
         let outcome = match job.role() {
             JobRole::JobManager | JobRole::HeldJob | JobRole::Check => {

@@ -4,13 +4,13 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use client_runtime::blocking::blocking;
 use job_guard::logs;
 use kv_types::Revision;
 use records::JobId;
 use records::record::{OutputTail, StreamTail};
 use tokio::time::timeout;
 
-use crate::blocking::blocking;
 use crate::supervisor::work_dir::attempts_of;
 
 /// The longest time by which a slow disk delays the end of a job.

@@ -18,7 +18,6 @@ use crate::engine::failure;
 use crate::engine::hidden::Hidden;
 use crate::engine::process::LaunchError;
 use crate::job::stop_reason::StopReason;
-use crate::packages::copy::load;
 use crate::state::NodeState;
 
 /// This node as the owner of one job, in one epoch.
@@ -106,7 +105,7 @@ impl Owner {
         scope: &Scope,
         planner: impl Fn(&View) -> Result<Plan<T>, Rejection> + Send + Sync,
     ) -> Result<T, StopReason> {
-        let rejection = match self.node.commit(&self.session, scope, planner).await {
+        let rejection = match self.session.commit(&*self.node.kv, scope, planner).await {
             Ok(done) => return Ok(done),
             Err(rejection) => rejection,
         };
@@ -121,7 +120,7 @@ impl Owner {
 
     /// Writes status information. A rejection means that ownership was lost, which `until_stop_reason` detects.
     pub(crate) async fn note(&self, planner: impl Fn(&View) -> Result<Plan<()>, Rejection> + Send + Sync) {
-        if let Err(rejection) = self.node.commit(&self.session, &self.scope(), planner).await {
+        if let Err(rejection) = self.session.commit(&*self.node.kv, &self.scope(), planner).await {
             tracing::debug!(%rejection, "job status update rejected");
         }
     }
@@ -130,8 +129,8 @@ impl Owner {
     pub(crate) async fn write_cancelling(&self) {
         let scope = self.scope();
         let write = self
-            .node
-            .commit(&self.session, &scope, |view| records::jobs::cancelling(view, &self.id, self.epoch));
+            .session
+            .commit(&*self.node.kv, &scope, |view| records::jobs::cancelling(view, &self.id, self.epoch));
         let _ = timeout(CANCELLING_WRITE, write).await;
     }
 
@@ -148,7 +147,7 @@ impl Owner {
             LaunchError::Secrets(failure(ExitClass::CannotStart, text))
         };
         let key = SealedSecretsKey::new(&self.id);
-        let view = load(&self.node, &self.session, Scope::default().and_key(&key)).await;
+        let view = self.session.load(&*self.node.kv, Scope::default().and_key(&key)).await;
         let sealed = view.and_then(|view| view.get(&key)).map_err(|rejection| failed(rejection.text))?;
         let sealed = sealed.ok_or_else(|| failed("the placement has none".to_owned()))?;
         let open = |(name, value): (&String, &String)| {

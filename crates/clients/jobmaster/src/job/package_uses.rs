@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 
 use client_runtime::now_ms;
+use coordinator::{EnsureError, Requester, ensure};
+use coordinator::{describe_damage, mark_corrupt};
 use package_files::FileState;
 use records::keys::JobOwnerKey;
 use records::packages::{BeginUse, begin_use, end_use, is_content_named};
@@ -11,8 +13,6 @@ use records::{Class, Scope};
 
 use crate::job::owner::Owner;
 use crate::job::stop_reason::StopReason;
-use crate::packages::copy::{EnsureError, Requester, ensure};
-use crate::packages::repair::{describe_damage, mark_corrupt};
 
 /// The size up to which a job's local file is hashed before each attempt. A larger one would delay every start by seconds.
 const MAX_HASHED_FILE_BYTES: u64 = 64 << 20;
@@ -45,7 +45,7 @@ impl<'a> PackageUses<'a> {
             };
             if let Some(damage) = self.hash(package, max_bytes).await {
                 tracing::warn!(package = %package.id, damage, "the local copy of a job's package is damaged");
-                match mark_corrupt(&self.owner.node, &self.owner.session, package, &damage).await {
+                match mark_corrupt(&self.owner.node.packages, &self.owner.session, package, &damage).await {
                     Ok(_) => is_damaged = true,
                     // The package is being removed, and gets no repair. Another node may have an intact copy.
                     Err(rejection) if rejection.class == Class::PackageNotReady => {
@@ -64,9 +64,9 @@ impl<'a> PackageUses<'a> {
     /// Describes the files with wrong bytes. Every other problem of a copy is left to [`ensure`].
     async fn hash(&self, package: &PackageRef, max_bytes: u64) -> Option<String> {
         // This job does not use the copy yet, so it must not delay another job's repair.
-        let _waiting = self.owner.node.usage_counts.wait(&package.op);
+        let _waiting = self.owner.node.packages.usage_counts.wait(&package.op);
         let PackageRef { id: package_id, op } = package.clone();
-        let hashed = self.owner.node.on_disk(move |store| {
+        let hashed = self.owner.node.packages.on_disk(move |store| {
             let manifest = store.installed(&package_id.name, &package_id.version).ok()??.manifest;
             if manifest.total_bytes() > max_bytes {
                 return None;
@@ -103,7 +103,14 @@ impl<'a> PackageUses<'a> {
     }
 
     async fn ensure(&self, package: &PackageRef) -> Result<(), StopReason> {
-        match ensure(&self.owner.node, &self.owner.session, package, Requester::Start(&self.owner.id)).await {
+        match ensure(
+            &self.owner.node.packages,
+            &self.owner.session,
+            package,
+            Requester::Start(&self.owner.id),
+        )
+        .await
+        {
             Ok(()) => Ok(()),
             Err(EnsureError::Rejected(rejection)) => Err(rejection.into()),
             Err(EnsureError::Failed(reason)) => {
@@ -130,7 +137,7 @@ impl<'a> PackageUses<'a> {
         };
         let scope = Scope::copy_on(&package.id, &params.me.node, Some(&self.owner.id))
             .and_key(&JobOwnerKey::new(&self.owner.id));
-        Ok(self.owner.node.commit(&self.owner.session, &scope, |view| begin_use(view, &params)).await?)
+        Ok(self.owner.session.commit(&*self.owner.node.kv, &scope, |view| begin_use(view, &params)).await?)
     }
 
     /// Deletes the job's use of a package. If that fails, the key expires with the node's lease.
@@ -140,8 +147,8 @@ impl<'a> PackageUses<'a> {
         let holder = self.owner.id.as_str();
         let ended = self
             .owner
-            .node
-            .commit(&self.owner.session, &scope, |view| end_use(view, &package.id, me, holder));
+            .session
+            .commit(&*self.owner.node.kv, &scope, |view| end_use(view, &package.id, me, holder));
         if let Err(rejection) = ended.await {
             tracing::debug!(
                 package = %package.id,

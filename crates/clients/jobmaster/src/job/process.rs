@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use client_runtime::now_ms;
+use coordinator::UsageGuard;
 use job_guard::control::Order;
 use job_guard::spec::{AttemptDir, Cause, ExitRecord, Spec};
 use records::jobs::created;
@@ -24,7 +25,6 @@ use crate::job::start::Starter;
 use crate::job::stop_reason::{StopReason, until_stop_reason};
 use crate::state::kept::RunningAttempt;
 use crate::state::metrics::End;
-use crate::state::usage::UsageGuard;
 
 /// The metric label of an attempt that ended because the lease, the node or the job guard was lost.
 const LOST: &str = "lost";

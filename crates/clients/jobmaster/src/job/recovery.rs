@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use client_runtime::blocking::blocking;
 use client_runtime::now_ms;
 use client_runtime::retention::Retention;
 use client_runtime::session::ActiveSession;
@@ -19,7 +20,6 @@ use records::{Failure, JobId, Plan, Scope, View, commit};
 use retry_policy::Policy;
 use tokio::time::sleep;
 
-use crate::blocking::blocking;
 use crate::config::NodeOptions;
 use crate::engine::process::{judge, was_created};
 use crate::job::{kills, output_tail};
@@ -123,7 +123,7 @@ pub(crate) async fn report_left_attempt(
         }
         _ => release_job(view, Release::new(job, epoch, &reason, now_ms())),
     };
-    match node.commit(session, &scope, end_epoch).await {
+    match session.commit(&*node.kv, &scope, end_epoch).await {
         Ok(()) => tracing::info!(%job, epoch, "an earlier attempt has no live processes; released the job"),
         Err(rejection) => {
             tracing::info!(%job, epoch, %rejection, "release of an earlier attempt was rejected")

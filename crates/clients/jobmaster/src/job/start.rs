@@ -111,12 +111,12 @@ impl<'a> Starter<'a> {
         Some(done.result)
     }
 
-    /// True if the package is on disk and passes the quick check. It locks as [`crate::packages::copy::ensure`] does.
+    /// True if the package is on disk and passes the quick check. It locks as [`coordinator::ensure`] does.
     async fn is_intact(&self, package: &PackageRef) -> bool {
-        let waiting = self.owner.node.usage_counts.wait(&package.op);
-        let lock = self.owner.node.turns.of(&package.op).lock_owned().await;
+        let waiting = self.owner.node.packages.usage_counts.wait(&package.op);
+        let lock = self.owner.node.packages.copy_locks.of(&package.op).lock_owned().await;
         let PackageRef { id: package_id, op } = package.clone();
-        let is_intact = self.owner.node.on_disk(move |store| {
+        let is_intact = self.owner.node.packages.on_disk(move |store| {
             let (name, version) = (&package_id.name, &package_id.version);
             matches!(store.installed(name, version), Ok(Some(found)) if found.op == op)
                 && matches!(store.quick_verify(name, version), Ok(Some(report)) if report.damage().next().is_none())

@@ -5,13 +5,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use client_runtime::blocking::blocking;
 use client_runtime::session::ActiveSession;
 use records::keys::NodeKey;
 use records::{Plan, Scope, View, nodes};
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use server_runtime::ByteSize;
 
-use crate::blocking::blocking;
 use crate::state::NodeState;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -34,7 +34,7 @@ pub(super) async fn report(node_state: Arc<NodeState>, session: ActiveSession) {
             nodes::update(view, &session.me, &node)
         };
         if found != reported
-            && node_state.commit(&session, &Scope::default().and_key(&key), record).await.is_ok()
+            && session.commit(&*node_state.kv, &Scope::default().and_key(&key), record).await.is_ok()
         {
             match &found {
                 Some(problem) => tracing::warn!(problem, "a disk has a problem; taking no new jobs"),

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
+use client_runtime::blocking::blocking;
 use kv_client::Kv;
 use package_files::{PackageStore, StoreOptions};
 use records::record::Offer;
@@ -13,7 +14,6 @@ use tls_kit::secrets::Recipient;
 
 use super::port::NodePort;
 use super::{capacity, sandbox};
-use crate::blocking::blocking;
 use crate::config::{NodeOptions, port_range};
 use crate::engine::flink::application::ApplicationSupport;
 use crate::engine::flink::application::ports::PortRange;

@@ -17,10 +17,11 @@ mod watch_cache;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use client_runtime::blocking::blocking;
 use client_runtime::clock::MemberClock;
 use client_runtime::flink_leader;
 use client_runtime::now_ms;
@@ -28,25 +29,24 @@ use client_runtime::session::{ActiveSession, Session, report_failures, report_se
 use client_runtime::settings::CautiousSettings;
 use client_runtime::watch_cache::with_known_nodes;
 use cluster_clock::Role as ClockRole;
+use coordinator::{PackageAgent, PackageNode, PackageSetup, collect_garbage, recover_orphans};
 use futures_util::future::join_all;
 use job_guard::control::Boottime;
 use kv_client::Kv;
 use kv_types::LeaseId;
 use package_files::Fetcher;
 use package_files::peer::Peers;
-use records::frozen::reject_if_frozen;
-use records::keys::{FrozenKey, NodeKey, NodeSeenKey};
+use records::keys::{NodeKey, NodeSeenKey};
 use records::nodes::mark_stopped;
-use records::record::{Node as NodeRecord, Offer, PackageState, Role};
-use records::{Class, Failure, Scope, View, commit};
+use records::record::{Node as NodeRecord, Offer, Role};
+use records::{Scope, commit};
 use retry_policy::Policy;
 use server_runtime::security::Security;
 use server_runtime::{ConfigError, Metrics, Readiness, Rounds, Shutdown, ops_routes};
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::api;
-use crate::blocking::blocking;
 use crate::config::NodeOptions;
 use crate::config::limits::LAST_WRITES;
 use crate::engine::flink::Flink;
@@ -60,20 +60,13 @@ use crate::node::equipment::{Equipment, equip, shared_mounts};
 use crate::node::port::NodePort;
 use crate::node::registrar::{LeaseTiming, Registrar};
 use crate::node_error::NodeError;
-use crate::packages::agent::PackageAgent;
-use crate::packages::{gc, orphans};
 use crate::state::NodeState;
-use crate::state::inspections::Inspections;
 use crate::state::kept::KeptAttempts;
-use crate::state::locks::OperationLocks;
 use crate::state::metrics::{NodeMetrics, OutageGauges};
 use crate::state::self_tests::SelfTests;
-use crate::state::usage::UsageCounts;
 use crate::state::witnesses::Witnesses;
 use crate::supervisor::pipes::GuardPipes;
 use crate::supervisor::work_dir::WorkDir;
-use crate::transfer::fan_out::FanOut;
-use crate::transfer::upload::Uploads;
 
 /// A slow start extends the deadlines of its attempts after this time. One that fails at once does not, so that a node
 /// in a restart loop does not hold its jobs.
@@ -138,21 +131,26 @@ impl Node {
         let role =
             if options.roles.contains(&Role::Dispatcher) { ClockRole::Dispatcher } else { ClockRole::Node };
         let installations = applications.as_ref().map(|it| &it.installations);
+        let clock = MemberClock::start(kv.clone(), role, &options.name, &shutdown);
+        let (kv, rounds) = (with_known_nodes(kv, views.clone()), Rounds::default());
+        let setup = PackageSetup {
+            name: options.name.clone(),
+            kv: kv.clone(),
+            fetcher: Fetcher::with_peers(store.clone(), Peers::new(port.protection.transport()), &advertised),
+            store,
+            register_from: options.config.register_from.iter().map(PathBuf::from).collect(),
+            views: views.clone(),
+            rereads,
+            session: session.clone(),
+            rounds: rounds.clone(),
+            shutdown: shutdown.clone(),
+        };
         let node_state = Arc::new(NodeState {
             argument_files: Default::default(),
             self_tests: SelfTests::new(&options.config, flink.as_deref(), installations),
-            clock: MemberClock::start(kv.clone(), role, &options.name, &shutdown),
-            kv: with_known_nodes(kv, views.clone()),
-            fetcher: Fetcher::with_peers(store.clone(), Peers::new(port.protection.transport()), &advertised),
-            store,
-            usage_counts: UsageCounts::default(),
-            creates: UsageCounts::default(),
-            uploads: Uploads::default(),
-            given: FanOut::default(),
-            inspections: Inspections::default(),
-            turns: OperationLocks::default(),
-            verifications: OperationLocks::default(),
-            manifest_writes: OperationLocks::default(),
+            clock,
+            kv,
+            packages: Arc::new(PackageNode::new(setup, &metrics)),
             flink,
             applications,
             recipient,
@@ -162,7 +160,6 @@ impl Node {
             witnesses,
             settings: CautiousSettings::new(options.cluster_wide(), Some(views.clone())),
             views,
-            rereads,
             session,
             jobs_dir: work_dir.jobs(),
             job_dirs: Arc::default(),
@@ -171,11 +168,7 @@ impl Node {
             standbys: Default::default(),
             samples: Default::default(),
             metrics: NodeMetrics::register(&metrics),
-            rounds: Rounds::default(),
-            disk_changed: Notify::new(),
-            touched: Default::default(),
-            leftovers: Notify::new(),
-            upload_reserve_bytes: Default::default(),
+            rounds,
             shutdown: shutdown.clone(),
             options,
         });
@@ -333,7 +326,7 @@ impl Runner {
             self.node.clock.until_current(waiting).await;
             self.deregister_predecessor().await;
             recovery::report_owned(Reporter::of(&self.node), Some(&self.work_dir.id)).await;
-            self.sweep().await;
+            coordinator::sweep(&self.node.packages, waiting).await;
         };
         tokio::select! {
             () = end.cancelled() => return,
@@ -427,58 +420,17 @@ impl Runner {
 
     /// Returns when the session is lost or the process stops, and all JobMasters have finished.
     async fn serve_session(&self, session: &ActiveSession) {
-        let agent = tokio::spawn(PackageAgent::new(self.node.clone(), session.clone()).run());
-        let collector = tokio::spawn(gc::run(self.node.clone(), session.clone()));
+        let agent = tokio::spawn(PackageAgent::new(self.node.packages.clone(), session.clone()).run());
+        let collector = tokio::spawn(collect_garbage(self.node.packages.clone(), session.clone()));
         let disk = tokio::spawn(disk::report(self.node.clone(), session.clone()));
         let faults = tokio::spawn(self_tests::report(self.node.clone(), session.clone()));
-        let orphans = tokio::spawn(orphans::recover(self.node.clone(), session.clone()));
+        let orphans = tokio::spawn(recover_orphans(self.node.packages.clone(), session.clone()));
         let watchdog = tokio::spawn(registrar::end_if_deregistered(self.node.views.clone(), session.clone()));
         Claims::new(&self.node, session).run().await;
         for task in [agent, collector, disk, faults, orphans, watchdog] {
             task.abort();
             // The task was aborted, or its panic has already been logged.
             let _ = task.await;
-        }
-    }
-
-    /// Deletes what interrupted operations left on disk, except for packages that are being created or are READY. Waits
-    /// while the cluster is frozen, because its records are too old to decide that.
-    async fn sweep(&self) {
-        let kv = &*self.node.kv;
-        let mut backoff = Policy::UNAVAILABLE.start();
-        let live_ops = loop {
-            let read = async {
-                reject_if_frozen(&View::load(kv, Scope::default().and_all::<FrozenKey>()).await?)?;
-                Ok(gc::operations(kv, |package| package.state < PackageState::Removing).await?)
-            };
-            match read.await {
-                Ok(ops) => break ops,
-                Err(Failure::Rejected(rejection)) if rejection.class == Class::Frozen => {
-                    self.readiness.waiting("registration", rejection.text);
-                }
-                Err(Failure::Rejected(rejection)) => {
-                    tracing::error!(
-                        %rejection,
-                        "the package records are unreadable; skipping the cleanup of the package directory"
-                    );
-                    return;
-                }
-                Err(error) => tracing::warn!(%error, "failed to read the package records; retrying"),
-            }
-            sleep(backoff.next_delay()).await;
-        };
-        // A reattached attempt may be running on a package that is being removed.
-        let usage_counts = self.node.usage_counts.clone();
-        let is_live = move |op: &str| usage_counts.count(op) > 0 || live_ops.contains(op);
-        let report = self.node.on_disk(move |store| store.sweep(is_live)).await;
-        match report {
-            Ok(report) => tracing::info!(
-                interrupted_operations = ?report.deleted,
-                missing_packages = ?report.dropped,
-                unrecognized_files = ?report.unknown,
-                "cleaned up the package directory"
-            ),
-            Err(error) => tracing::error!(%error, "failed to clean up the package directory"),
         }
     }
 }

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use client_runtime::blocking::blocking;
 use client_runtime::session::KeepAlive;
 use job_guard::cgroup;
 use job_guard::control::Boottime;
@@ -20,7 +21,6 @@ use records::{Failure, JobId, Scope, View, commit};
 use retry_policy::Policy;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::blocking::blocking;
 use crate::config::limits::LAST_WRITES;
 use crate::node_error::NodeError;
 use crate::state::NodeState;
@@ -70,7 +70,8 @@ pub(super) fn attach(pipes: &GuardPipes, survivors: Vec<Survivor>) -> Vec<(JobId
 /// Makes the attempts wait for the JobMasters of the next session.
 pub(super) fn adopt(node: &NodeState, attempts: Vec<(JobId, RunningAttempt)>) {
     for (id, mut running) in attempts {
-        running.holds = running.job.packages().map(|package| node.usage_counts.hold(&package.op)).collect();
+        running.holds =
+            running.job.packages().map(|package| node.packages.usage_counts.hold(&package.op)).collect();
         node.kept.leave(id, running);
     }
 }

@@ -17,6 +17,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use client_runtime::blocking::blocking;
 use client_runtime::session::LEASE_NOT_FOUND;
 use job_guard::cgroup;
 use kv_client::{Kv, KvError, Stored};
@@ -29,7 +30,6 @@ use retry_policy::Policy;
 use thiserror::Error;
 use tokio::time::{sleep, timeout};
 
-use crate::blocking::blocking;
 use crate::job::recovery::{Reporter, report_owned};
 use crate::node::reattach::deregister;
 use crate::node_error::NodeError;

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use client_runtime::blocking::blocking;
 use client_runtime::session::ActiveSession;
 use futures_util::future::join_all;
 use records::keys::NodeKey;
@@ -16,7 +17,6 @@ use retry_policy::Policy;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
-use crate::blocking::blocking;
 use crate::engine::flink::installations::{line_of, old_plugin};
 use crate::engine::process::find_program;
 use crate::engine::self_test::{Subject, Verdict, without_numbers};
@@ -119,7 +119,8 @@ pub(super) async fn report(node_state: Arc<NodeState>, session: ActiveSession) {
             current.apply_to(&mut node);
             nodes::update(view, &session.me, &node)
         };
-        if let Err(rejection) = node_state.commit(&session, &Scope::default().and_key(&key), record).await {
+        if let Err(rejection) = session.commit(&*node_state.kv, &Scope::default().and_key(&key), record).await
+        {
             tracing::debug!(%rejection, "failed to record the results of the self-tests");
         }
         if findings.changed().await.is_err() {

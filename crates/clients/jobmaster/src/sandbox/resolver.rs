@@ -9,9 +9,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use client_runtime::blocking::blocking;
 use server_runtime::Shutdown;
-
-use crate::blocking::blocking;
 
 /// The names of the files in `/etc`.
 pub(super) const FILES: [&str; 5] = ["gai.conf", "host.conf", "hosts", "nsswitch.conf", "resolv.conf"];

@@ -3,16 +3,15 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use client_runtime::locks::KeyedLocks;
 use parking_lot::Mutex;
 use records::JobId;
 use tokio::sync::OwnedMutexGuard;
 
-use super::locks::OperationLocks;
-
 /// A lock for each job's directory.
 #[derive(Debug, Default)]
 pub(crate) struct JobDirLocks {
-    locks: OperationLocks,
+    locks: KeyedLocks,
     /// The jobs that a JobMaster has left since [`Self::take_released`].
     released: Mutex<HashSet<JobId>>,
 }

@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use coordinator::UsageGuard;
 use futures_util::future::join_all;
 use job_guard::control::Order;
 use job_guard::spec::Spec;
@@ -16,7 +17,6 @@ use records::{JobId, View};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::state::usage::UsageGuard;
 use crate::supervisor::attempt::Attempt;
 
 /// The interval at which the time limits of kept attempts are checked.

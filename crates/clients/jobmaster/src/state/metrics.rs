@@ -10,7 +10,7 @@ use server_runtime::Metrics;
 
 use crate::supervisor::pipes::GuardPipes;
 
-/// The label set for the outcome of an attempt, a fetch, a create or a registration.
+/// The label set for the outcome of an attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(crate) struct End {
     /// The outcome, such as `ok` or `failed`.
@@ -24,14 +24,6 @@ pub(crate) struct NodeMetrics {
     pub running: Gauge,
     /// Attempts that ended, by outcome.
     pub attempts: Family<End, Counter>,
-    /// Package fetches from other nodes, by outcome.
-    pub fetches: Family<End, Counter>,
-    /// Bytes of package files served by this node.
-    pub blob_bytes: Counter,
-    /// Creates coordinated here.
-    pub creates: Family<End, Counter>,
-    /// Registrations coordinated here.
-    pub registers: Family<End, Counter>,
     /// Free bytes in the work directory.
     pub(crate) disk_free_bytes: Gauge,
     /// The free bytes that the node keeps there while it has anything to delete.
@@ -50,14 +42,6 @@ impl NodeMetrics {
             registry.register("metastore_jobmaster_running_attempts", help, m.running);
             let help = "Job attempts that ended on this node, by outcome";
             registry.register("metastore_jobmaster_attempts", help, m.attempts);
-            let help = "Package fetches from other nodes, by outcome";
-            registry.register("metastore_icp_fetches", help, m.fetches);
-            let help = "Bytes of package files served by this node";
-            registry.register("metastore_icp_blob_bytes", help, m.blob_bytes);
-            let help = "Package creates coordinated by this node, by outcome";
-            registry.register("metastore_icp_creates", help, m.creates);
-            let help = "Package registrations coordinated by this node, by outcome";
-            registry.register("metastore_icp_registers", help, m.registers);
             let help = "Free space on the file system of the node's work directory";
             registry.register("metastore_jobmaster_disk_free_bytes", help, m.disk_free_bytes);
             let help =

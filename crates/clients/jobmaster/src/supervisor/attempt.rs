@@ -6,6 +6,7 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::process::Stdio;
 
+use client_runtime::blocking::blocking;
 use job_guard::TAKE_OVER_WITHIN;
 use job_guard::control::{Boottime, CONTROL_ENV, Order};
 use job_guard::extras::{Extras, Secrets};
@@ -21,7 +22,6 @@ use rustix::pipe::{PipeFlags, pipe_with};
 use tokio::net::unix::pipe::Receiver;
 use tokio::process::{Child, Command};
 
-use crate::blocking::blocking;
 use crate::config::NodeOptions;
 use crate::config::limits::ATTEMPTS_KEPT;
 use crate::sandbox::inherited_variables;

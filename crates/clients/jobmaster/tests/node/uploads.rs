@@ -333,7 +333,7 @@ async fn announce_from_unreachable_node(cluster: &Cluster) -> kv_types::LeaseId 
         op: ANNOUNCED_OP.into(),
         origin: PackageOrigin::Icp,
         coordinator,
-        manifest: Some((digest.clone(), jobmaster::manifest_record(&manifest))),
+        manifest: Some((digest.clone(), coordinator::manifest_record(&manifest))),
         uploading: false,
         targets: Targets::Live,
         policy: Policy::All,

@@ -1,8 +1,9 @@
-//! Defines the shared types of the node API, and a client for it. `jobmaster::api` lists its routes.
+//! Defines the shared types of the node API, and a client for it. `coordinator::api` and `jobmaster::api` list its routes.
 
 mod actor;
 mod class;
 mod client;
+pub mod error;
 #[allow(missing_docs, reason = "only our own crates use these items")]
 mod samples;
 mod sources;

@@ -10,6 +10,7 @@
 mod failure_report;
 mod keep_alive;
 mod registration;
+mod retries;
 mod security_report;
 
 use std::ops::Deref;

@@ -12,6 +12,8 @@ use axum::body::Body;
 use axum::extract::{Path, Query, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use client_runtime::blocking::blocking;
+use client_runtime::node_api::error::{ApiError, disk_failed, not_found};
 use futures_util::stream::try_unfold;
 use job_guard::spec::AttemptDir;
 use kv_types::Revision;
@@ -21,9 +23,7 @@ use rustix::io::Errno;
 use serde::Deserialize;
 
 use self::tree::{Tree, TreeError};
-use super::error::{ApiError, disk_failed, not_found};
 use super::logs::why_missing;
-use crate::blocking::blocking;
 use crate::job::files::freed;
 use crate::state::NodeState;
 

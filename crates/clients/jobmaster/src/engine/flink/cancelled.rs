@@ -4,14 +4,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use client_runtime::reread::reread;
 use kv_client::{Kv, KvError, Stored, TypedKey};
 use kv_types::Revision;
 use kv_types::limits::MAX_TXN_OPS;
 use records::JobId;
 use records::keys::JobKey;
 use records::record::{Job, JobState};
-
-use crate::reread::reread;
 
 /// For each job key, its mod revision and whether the record says CANCELED.
 type Known = HashMap<Bytes, (Revision, bool)>;

@@ -11,6 +11,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use client_runtime::blocking::blocking;
 use job_guard::spec::{AttemptDir, ExitRecord, Limits};
 use records::record::{Fault, Runtime};
 use rustix::process::Signal;
@@ -22,7 +23,6 @@ use super::flink::conf;
 use super::flink::submission::{JAVA_TOO_NEW, configuration};
 use super::helper::{Helper, Program};
 use super::process::{find_program, lost_its_container};
-use crate::blocking::blocking;
 use crate::config::NodeOptions;
 use crate::sandbox::{inherited_variables, java_paths};
 

@@ -11,6 +11,7 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use client_runtime::blocking::blocking;
 use kv_client::{Kv, KvError, TypedKey};
 use kv_types::limits::MAX_TXN_OPS;
 use kv_types::{Compare, Op, OpReply, RangeRequest, Txn};
@@ -21,7 +22,6 @@ use tokio::time::Instant;
 
 use super::inventory::ended_at;
 use super::{has_process, remove_job_dir};
-use crate::blocking::blocking;
 use crate::config::limits::{PRUNE_PAUSE, RESCAN_EVERY};
 use crate::state::job_dirs::JobDirLocks;
 use crate::supervisor::shipping;

@@ -16,12 +16,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use client_runtime::blocking::blocking;
 use job_guard::remove::remove_tree;
 
 use self::expiry::Expiry;
 use self::space::SpaceKeeper;
 use self::usage::Disk;
-use crate::blocking::blocking;
 use crate::state::NodeState;
 use crate::supervisor::shipping;
 use crate::supervisor::work_dir::attempts_of;
@@ -48,7 +48,8 @@ pub(crate) async fn run(node: Arc<NodeState>) {
             metrics.freed_bytes.inc_by(freed_bytes);
             disk.free.bytes += freed_bytes;
             evict_orphans(&node, disk, disk.min_free_bytes, Duration::ZERO).await;
-            node.upload_reserve_bytes
+            node.packages
+                .upload_reserve_bytes
                 .store(disk.upload_reserve_bytes(keeper.ended_bytes()), Ordering::Relaxed);
         }
         for job in expiry.prune_if_due(&*node.kv, &node.job_dirs).await {
@@ -64,10 +65,12 @@ async fn evict_orphans(node: &NodeState, disk: Disk, wanted_bytes: u64, min_age:
     if lacking_bytes == 0 {
         return 0;
     }
-    node.on_disk(move |store| store.evict_orphans(lacking_bytes, min_age)).await.unwrap_or_else(|error| {
-        tracing::debug!(%error, "failed to delete a package that has no record; retrying");
-        0
-    })
+    node.packages.on_disk(move |store| store.evict_orphans(lacking_bytes, min_age)).await.unwrap_or_else(
+        |error| {
+            tracing::debug!(%error, "failed to delete a package that has no record; retrying");
+            0
+        },
+    )
 }
 
 /// True if a process runs in the directory without a JobMaster of that job: a kept attempt, or a standby JobManager.

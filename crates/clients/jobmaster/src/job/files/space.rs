@@ -9,6 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use client_runtime::blocking::blocking;
 use job_guard::spec::AttemptDir;
 use kv_client::{Kv, KvError};
 use kv_types::limits::MAX_TXN_OPS;
@@ -21,7 +22,6 @@ use super::bulk::{Bulk, drop_old_output};
 use super::inventory::{Extent, Inventory, JobFiles, Position, ended_at};
 use super::usage::{ALWAYS_KEPT_BYTES, Disk, Space};
 use super::{freed, has_process, remove_job_dir};
-use crate::blocking::blocking;
 use crate::state::job_dirs::JobDirLocks;
 use crate::supervisor::work_dir::{attempts_of, job_dirs};
 

@@ -1,10 +1,10 @@
 //! Asks the dispatchers for the slots that the graph of an application's job needs.
 
+use client_runtime::blocking::blocking;
 use job_guard::spec::AttemptDir;
 use records::applications::report;
 use tokio::time::sleep;
 
-use crate::blocking::blocking;
 use crate::engine::flink::PERIOD;
 use crate::engine::flink::application::graph::GraphReport;
 use crate::job::owner::Owner;

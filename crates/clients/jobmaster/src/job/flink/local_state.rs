@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use client_runtime::blocking::blocking;
 use records::applications;
 use records::record::Job;
 use tokio::time::sleep;
 
-use crate::blocking::blocking;
 use crate::engine::flink::application::local_state;
 use crate::job::owner::Owner;
 

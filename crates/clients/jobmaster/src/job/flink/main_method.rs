@@ -1,5 +1,6 @@
 //! Waits for the main() of a job on a session cluster, and records how it has ended.
 
+use client_runtime::blocking::blocking;
 use flink_api::cluster::ClusterError;
 use flink_api::responses::JobStatus;
 use futures_util::future::BoxFuture;
@@ -7,7 +8,6 @@ use job_guard::spec::{AttemptDir, ExitRecord};
 use records::jobs::main_ended;
 use records::record::Job;
 
-use crate::blocking::blocking;
 use crate::engine::flink::main_end::MainEnd;
 use crate::job::owner::Owner;
 use crate::supervisor::attempt::Attempt;

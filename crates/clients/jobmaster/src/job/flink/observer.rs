@@ -12,7 +12,6 @@ use tokio::time::Instant;
 
 use crate::engine::flink::{Activity, Flink, JobsPoll};
 use crate::job::owner::Owner;
-use crate::packages::copy::load;
 
 /// The job as of one poll.
 #[derive(Default)]
@@ -145,7 +144,7 @@ impl<'a> ClusterObserver<'a> {
     async fn has_record(&self, id: &str) -> bool {
         let Ok(job) = id.parse::<JobId>() else { return false };
         let key = JobKey { job };
-        let view = load(&self.owner.node, &self.owner.session, Scope::default().and_key(&key)).await;
+        let view = self.owner.session.load(&*self.owner.node.kv, Scope::default().and_key(&key)).await;
         !matches!(view.and_then(|view| view.created_at(&key)), Ok(None))
     }
 

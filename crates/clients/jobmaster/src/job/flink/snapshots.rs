@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use client_runtime::blocking::blocking;
 use client_runtime::now_ms;
 use flink_api::cluster::{ClusterError, Progress};
 use flink_api::responses::JobStatus;
@@ -18,7 +19,6 @@ use super::graph::read_report;
 use super::onsets::Onsets;
 use super::report::{self, CACHE_MARGIN};
 use super::{disk, operations};
-use crate::blocking::blocking;
 use crate::engine::flink::application::private_dirs::PrivateDirs;
 use crate::engine::flink::{Flink, PERIOD};
 use crate::job::drain::must_stop_for_drain;
@@ -211,7 +211,7 @@ impl<'a> SnapshotTracker<'a> {
             return true;
         }
         let planner = |view: &records::View| observe(view, &owner.id, owner.epoch, &seen);
-        let Ok(Some(job)) = owner.node.commit(&owner.session, &owner.scope(), planner).await else {
+        let Ok(Some(job)) = owner.session.commit(&*owner.node.kv, &owner.scope(), planner).await else {
             return false;
         };
         self.known = job;

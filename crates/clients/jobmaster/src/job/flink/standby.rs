@@ -10,6 +10,7 @@
 use std::time::Duration;
 use std::{fs, io};
 
+use client_runtime::blocking::blocking;
 use client_runtime::now_ms;
 use job_guard::control::Order;
 use job_guard::remove::remove_tree;
@@ -22,7 +23,6 @@ use records::record::{ExitClass, Job, JobState};
 use records::{JobId, Scope, View};
 use tokio::time::{Instant, sleep};
 
-use crate::blocking::blocking;
 use crate::engine::failure;
 use crate::engine::flink::PERIOD;
 use crate::engine::flink::application::standby::{Inputs, Role, is_ready, promote};

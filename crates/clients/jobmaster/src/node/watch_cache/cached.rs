@@ -3,12 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use client_runtime::reread::Changed;
 use kv_client::{Snapshot, TypedKey};
 use kv_types::{Event, EventKind, KeyRange, KeyValue, Revision};
 use records::View;
 use records::keys::{CopyKey, JobCancelKey, JobKey, JobOwnerKey, PackageKey, PinKey};
-
-use crate::reread::Changed;
 
 /// The shared records as of one revision, and the jobs, packages and pins that were read since.
 pub(super) struct Cached {

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use client_runtime::reread::{Pages, reread};
 use kv_client::{Kv, KvError, Stored, TypedKey};
 use kv_types::limits::MAX_TXN_OPS;
 use kv_types::{Event, EventKind, KeyRange, KeyValue};
@@ -15,7 +16,6 @@ use records::record::{Job, JobOwner};
 use records::{JobId, Rejection, View};
 
 use super::cached::Cached;
-use crate::reread::{Pages, reread};
 
 /// The number of jobs whose three keys fit into one transaction.
 const JOBS_PER_READ: usize = MAX_TXN_OPS / 3;

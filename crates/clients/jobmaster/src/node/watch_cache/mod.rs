@@ -24,6 +24,7 @@ mod watches;
 
 use std::sync::Arc;
 
+use coordinator::{Reread, Rereads};
 use kv_client::{Kv, KvError, Snapshot, TypedKey};
 use kv_types::{KeyRange, RangeRequest, Revision};
 use records::keys::{IndexStatusKey, NodeDrainKey, NodeKey};
@@ -40,7 +41,6 @@ use self::packages::OwnPackages;
 use self::pins::Removals;
 use self::watches::Watches;
 use crate::config::limits::{COALESCE, IDLE_RECHECK_EVERY, RECHECK_EVERY};
-use crate::state::rereads::{Reread, Rereads};
 
 /// The name of the store's check in `/readyz`.
 const STORE: &str = "store";

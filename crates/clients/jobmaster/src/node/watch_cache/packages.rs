@@ -7,6 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use client_runtime::reread::{Pages, reread};
+use coordinator::Reread;
 use kv_client::{Kv, KvError, TypedKey};
 use kv_types::limits::MAX_TXN_OPS;
 use kv_types::{Event, KeyRange, KeyValue};
@@ -19,8 +21,6 @@ use tokio::time::Instant;
 
 use super::cached::Cached;
 use crate::config::limits::{IDLE_RECHECK_EVERY, REQUESTED_PACKAGE_KEPT};
-use crate::reread::{Pages, reread};
-use crate::state::rereads::Reread;
 
 /// The number of packages whose two keys fit into one transaction.
 const PACKAGES_PER_READ: usize = MAX_TXN_OPS / 2;

@@ -8,11 +8,11 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
+use client_runtime::blocking::blocking;
 use job_guard::spec::AttemptDir;
 use tokio::time::sleep;
 
 use super::ApplicationSupport;
-use crate::blocking::blocking;
 
 /// The name of the copy in the attempt's launch directory.
 pub(super) const COPY: &str = "store-ca.pem";

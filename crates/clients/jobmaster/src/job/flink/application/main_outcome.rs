@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use client_runtime::blocking::blocking;
 use flink_api::cluster::summarize_trace;
 use flink_api::responses::JobStatus;
 use job_guard::spec::ExitRecord;
@@ -11,7 +12,6 @@ use records::record::{Exit, ExitClass, JobState};
 use tokio::time::sleep;
 
 use super::JobManager;
-use crate::blocking::blocking;
 use crate::engine::failure;
 use crate::engine::flink::PERIOD;
 use crate::engine::flink::application::log;

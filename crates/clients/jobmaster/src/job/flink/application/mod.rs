@@ -11,6 +11,7 @@ mod main_outcome;
 use std::time::Duration;
 
 use client_runtime::{flink_leader, now_ms};
+use coordinator::UsageGuard;
 use flink_api::responses::JobStatus;
 use job_guard::control::Order;
 use job_guard::spec::{AttemptDir, ExitRecord, Spec};
@@ -41,7 +42,6 @@ use crate::job::running::{hand_over, maintain_owner, stop_attempt};
 use crate::job::start::Starter;
 use crate::job::stop_reason::{StopReason, until_stop_reason};
 use crate::state::kept::RunningAttempt;
-use crate::state::usage::UsageGuard;
 use crate::supervisor::attempt::Attempt;
 
 /// The exception with which Flink fails a job that has waited too long for slots.

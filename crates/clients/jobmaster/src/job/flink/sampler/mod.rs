@@ -6,6 +6,7 @@ mod failures;
 
 use std::time::Duration;
 
+use client_runtime::blocking::blocking;
 use client_runtime::now_ms;
 use flink_api::cluster::ClusterError;
 use job_guard::spec::AttemptDir;
@@ -20,7 +21,6 @@ use self::checkpoints::CheckpointReader;
 use self::failures::FailureCounter;
 use super::rescale::Measurement;
 use super::vertices::{VertexReader, add_subtask_times};
-use crate::blocking::blocking;
 use crate::engine::flink::Flink;
 use crate::engine::flink::application::log;
 use crate::job::owner::Owner;

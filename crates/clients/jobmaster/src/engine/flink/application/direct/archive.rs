@@ -13,12 +13,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use client_runtime::blocking::blocking;
 use tls_kit::ApplicationCredential;
 use tokio::time::sleep;
 
 use super::Cache;
 use super::command::Command;
-use crate::blocking::blocking;
 use crate::config::NodeOptions;
 use crate::engine::flink::application::helper::{FlinkHelper, Task};
 use crate::engine::flink::application::{ApplicationSupport, Kind, settings};

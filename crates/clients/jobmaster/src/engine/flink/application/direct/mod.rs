@@ -22,6 +22,7 @@ use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use client_runtime::blocking::blocking;
 use job_guard::remove::remove_tree;
 use job_guard::spec::Spec;
 use records::JobId;
@@ -31,7 +32,6 @@ pub(crate) use self::archive::keep_archives;
 use self::command::Command;
 pub(super) use self::inputs::files_below;
 use super::{ApplicationSupport, Kind, Member};
-use crate::blocking::blocking;
 use crate::config::NodeOptions;
 
 const CACHE: &str = "flink-cache";
