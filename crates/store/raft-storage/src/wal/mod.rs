@@ -22,6 +22,7 @@
 //! * A replica opens its log with an [`Inspection`]. That also detects lost records, by the [`Watermark`], and keeps
 //!   what is intact.
 
+mod disk_space;
 mod format;
 mod index;
 mod inspection;
@@ -33,7 +34,6 @@ mod segment;
 mod stale_sectors;
 #[cfg(test)]
 mod tests;
-mod usage;
 mod watermark;
 mod write;
 
@@ -48,11 +48,11 @@ use parking_lot::{Mutex, RwLock};
 use thiserror::Error;
 
 use crate::disk::Disk;
+pub use disk_space::WalUsage;
 use format::Record;
 use index::Index;
 pub use inspection::Inspection;
 use recover::Replay;
-pub use usage::WalUsage;
 pub use watermark::{Refill, Watermark};
 use write::Writer;
 

@@ -22,7 +22,7 @@ use records::{Class, PackageId, Rejection, Scope, View};
 use rest_types::{Checked, ErrorResponse, FileRow, RepairRow};
 
 use crate::api::openapi::inputs::PackagePath;
-use crate::api::packages::coordinator::path_of;
+use crate::api::packages::forward::path_of;
 use crate::error::ApiError;
 use crate::limits::{CHECK_ANSWER, CHECK_BYTES_PER_SECOND, CHECK_LONGEST};
 use crate::params::{flag_of, parameters_of, timeout_of};

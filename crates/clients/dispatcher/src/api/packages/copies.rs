@@ -15,7 +15,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::api::openapi::inputs::PackagePath;
-use crate::api::packages::coordinator::path_of;
+use crate::api::packages::forward::path_of;
 use crate::error::{ApiError, bad_request};
 use crate::limits::{DEPLOY_DEADLINE, NODE_ANSWER};
 use crate::params::{QueryParameters as _, Stale, parameters_of, timeout_of};

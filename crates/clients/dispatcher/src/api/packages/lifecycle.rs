@@ -20,8 +20,8 @@ use records::{PackageId, Plan, Rejection, Scope, View};
 use rest_types::{Begun, ErrorResponse, FileList, PackageDetails, Packages, Removed};
 
 use crate::api::openapi::inputs::{FilesForm, PackagePath};
-use crate::api::packages::coordinator;
-use crate::api::packages::coordinator::{created, reachable_node};
+use crate::api::packages::forward;
+use crate::api::packages::forward::{created, reachable_node};
 use crate::error::{ApiError, bad_request, not_owner};
 use crate::limits::file_grace;
 use crate::params::{QueryParameters as _, Stale, actor_of, flag_of, parameters_of};
@@ -101,7 +101,7 @@ async fn forward(
     let content_type = request.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
     if content_type.is_some_and(|text| text.trim_start().to_ascii_lowercase().starts_with("application/json"))
     {
-        return coordinator::begin(app, package, passed, request).await;
+        return forward::begin(app, package, passed, request).await;
     }
     if !is_multipart(&request) {
         let text = "unsupported content type; send the files as multipart/form-data with each file's path as its file \
@@ -109,9 +109,9 @@ async fn forward(
         return Err(RestError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, text).into());
     }
     let address = reachable_node(app).await?;
-    let path = format!("{}?{passed}", coordinator::path_of(package));
+    let path = format!("{}?{passed}", forward::path_of(package));
     let response = app.nodes.put_body(&address, &path, request).await.map_err(|error| match error {
-        ForwardError::Node(error) => coordinator::unknown(&error, package),
+        ForwardError::Node(error) => forward::unknown(&error, package),
         ForwardError::Body(_) => error.into(),
     })?;
     Ok(created(package, &response))

@@ -16,7 +16,7 @@ use rest_types::{ErrorResponse, Registered};
 use tokio::time::{Instant, sleep};
 
 use crate::api::openapi::inputs::PackagePath;
-use crate::api::packages::coordinator::unknown;
+use crate::api::packages::forward::unknown;
 use crate::error;
 use crate::error::{ApiError, bad_request};
 use crate::limits::DEPLOY_DEADLINE;

@@ -12,7 +12,7 @@ use records::{PackageId, Scope, nodes};
 use rest_types::{ErrorResponse, Missing, Received};
 
 use crate::api::openapi::inputs::{Binary, PackagePath};
-use crate::api::packages::coordinator::path_of;
+use crate::api::packages::forward::path_of;
 use crate::error::{ApiError, bad_request, unavailable};
 use crate::params::{number_of, parameters_of};
 use crate::state::AppState;

@@ -9,8 +9,8 @@ use job_guard::logs::keep_end;
 use job_guard::remove::{entries_of_job_dir, remove_tree};
 use job_guard::spec::AttemptDir;
 
+use super::disk::{ALWAYS_KEPT_BYTES, Space};
 use super::freed;
-use super::usage::{ALWAYS_KEPT_BYTES, Space};
 use crate::engine::flink::OUTCOME_REPORTS;
 use crate::supervisor::shipping;
 

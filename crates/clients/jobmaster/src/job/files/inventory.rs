@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use records::JobId;
 
 use super::bulk::Bulk;
-use super::usage::{ALWAYS_KEPT_BYTES, Disk, Space};
+use super::disk::{ALWAYS_KEPT_BYTES, Disk, Space};
 use crate::supervisor::work_dir::attempts_of;
 
 /// What a job has left.

@@ -4,11 +4,11 @@
 //! It needs no registration, and only reads the store. So it also works during a NOSPACE alarm, which it may end.
 
 mod bulk;
+mod disk;
 mod expiry;
 pub(crate) mod freed;
 mod inventory;
 mod space;
-mod usage;
 
 use std::io;
 use std::path::Path;
@@ -19,9 +19,9 @@ use std::time::Duration;
 use client_runtime::blocking::blocking;
 use job_guard::remove::remove_tree;
 
+use self::disk::Disk;
 use self::expiry::Expiry;
 use self::space::SpaceKeeper;
-use self::usage::Disk;
 use crate::state::NodeState;
 use crate::supervisor::shipping;
 use crate::supervisor::work_dir::attempts_of;

@@ -19,8 +19,8 @@ use server_runtime::ByteSize;
 use tokio::time::Instant;
 
 use super::bulk::{Bulk, drop_old_output};
+use super::disk::{ALWAYS_KEPT_BYTES, Disk, Space};
 use super::inventory::{Extent, Inventory, JobFiles, Position, ended_at};
-use super::usage::{ALWAYS_KEPT_BYTES, Disk, Space};
 use super::{freed, has_process, remove_job_dir};
 use crate::state::job_dirs::JobDirLocks;
 use crate::supervisor::work_dir::{attempts_of, job_dirs};
