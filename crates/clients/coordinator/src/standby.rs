@@ -33,38 +33,37 @@ pub(crate) fn is_standby(view: &View, package: &Package, me: &NodeRef) -> Result
 /// Applies [`is_standby`] to the watch cache.
 pub(crate) fn stands_by(node: &PackageNode, session: &ActiveSession, package: &PackageRef) -> bool {
     let view = node.views.borrow().clone();
-    let package_id = view.get(&PackageKey::new(&package.id)).ok().flatten();
-    package_id.is_some_and(|package_id| is_standby(&view, &package_id, &session.me).unwrap_or(false))
+    let found = view.get(&PackageKey::new(&package.id)).ok().flatten();
+    found.is_some_and(|found| is_standby(&view, &found, &session.me).unwrap_or(false))
 }
 
 /// Copies what the coordinator receives, until the upload ends or another node coordinates it.
 pub(crate) async fn follow_upload(
-    node_state: &PackageNode,
+    node: &PackageNode,
     session: &ActiveSession,
     package: &PackageRef,
 ) -> Result<(), EnsureError> {
     let PackageRef { id: package_id, op } = package;
-    let _lock = node_state.copy_locks.of(op).lock_owned().await;
-    let view = session.load(&*node_state.kv, Scope::operation(package_id)).await?;
+    let _lock = node.copy_locks.of(op).lock_owned().await;
+    let view = session.load(&*node.kv, Scope::operation(package_id)).await?;
     let found = view.get(&PackageKey::new(package_id))?.filter(|found| found.op == *op);
     let Some(found) = found else { return Ok(()) };
     let coordinator = view.get(&NodeKey::new(&found.coordinator.node))?;
-    let address = coordinator.and_then(|node| node.value.node_address);
+    let address = coordinator.and_then(|record| record.value.node_address);
     let (true, Some(address)) = (is_standby(&view, &found, &session.me)?, address) else {
         return Err(Rejection::not_yet(format!("{package_id} has no upload to copy")).into());
     };
-    let (manifest, id) = (manifest_of(node_state, session, &found).await?, op.clone());
-    let bytes = lacking_bytes(node_state, op, &manifest).await;
-    check_reserve(node_state, found.origin, bytes).await.map_err(CopyError::from)?;
-    let parts =
-        node_state.on_disk(move |store| parts_of(store, &id, &manifest)).await.map_err(CopyError::from)?;
-    let (stop, _watching) = when_superseded(node_state, package_id, &found);
-    let (mut views, key) = (node_state.views.clone(), PackageKey::new(package_id));
+    let (manifest, id) = (manifest_of(node, session, &found).await?, op.clone());
+    let bytes = lacking_bytes(node, op, &manifest).await;
+    check_reserve(node, found.origin, bytes).await.map_err(CopyError::from)?;
+    let parts = node.on_disk(move |store| parts_of(store, &id, &manifest)).await.map_err(CopyError::from)?;
+    let (stop, _watching) = when_superseded(node, package_id, &found);
+    let (mut views, key) = (node.views.clone(), PackageKey::new(package_id));
     let is_announced = |view: &View| {
         let now = view.get(&key).ok().flatten();
         now.is_some_and(|now| now.epoch == found.epoch && !now.uploading)
     };
-    let coordinator = node_state.fetcher.downloads().until(stop.clone()).at(address);
+    let coordinator = node.fetcher.downloads().until(stop.clone()).at(address);
     while !stop.is_cancelled() {
         copy_new_bytes(&coordinator, op, &parts).await.map_err(CopyError::from)?;
         let announced = async { views.wait_for(is_announced).await.is_ok() };

@@ -223,8 +223,7 @@ impl PackageAgent {
         })?;
         for task in todo {
             let package = task.package();
-            let phase =
-                self.packages.get(&PackageKey::new(&package.id)).map(|package_id| Phase::of(package_id));
+            let phase = self.packages.get(&PackageKey::new(&package.id)).map(|found| Phase::of(found));
             if self.retries.is_waiting(&package.op, phase.as_ref()) || self.busy.contains_key(package) {
                 continue;
             }
@@ -314,45 +313,37 @@ impl PackageAgent {
             .then(|| Task::Forget(PackageRef { id: package.clone(), op: op.clone() }))
     }
 
-    fn todo_for(
-        &self,
-        view: &View,
-        key: &PackageKey,
-        package_record: &Package,
-    ) -> Result<Option<Task>, Rejection> {
+    fn todo_for(&self, view: &View, key: &PackageKey, record: &Package) -> Result<Option<Task>, Rejection> {
         let me = &self.session.me;
-        let package = PackageRef { id: key.package.clone(), op: package_record.op.clone() };
-        if is_stranded(package_record, me, |op| self.node.in_progress.contains(op)) {
-            return Ok(Some(Task::Abort(package, package_record.epoch, package_record.request.clone())));
+        let package = PackageRef { id: key.package.clone(), op: record.op.clone() };
+        if is_stranded(record, me, |op| self.node.in_progress.contains(op)) {
+            return Ok(Some(Task::Abort(package, record.epoch, record.request.clone())));
         }
         let row_key = CopyKey::new(&key.package, &me.node);
         if view.is_damaged(&row_key)? {
             return Ok(Some(Task::Ensure(package)));
         }
-        let row: Option<Stored<Copy>> = view.get(&row_key)?.filter(|row| row.op == package_record.op);
+        let row: Option<Stored<Copy>> = view.get(&row_key)?.filter(|row| row.op == record.op);
         let disk = self.disk.get(&package.id).filter(|here| here.op == package.op);
         let here = disk.is_some();
-        let target = package_record.targets.contains(&me.node);
+        let target = record.targets.contains(&me.node);
         // Only this incarnation's report counts. A copy that an earlier one reported must be reported again.
         let mine = row.as_ref().filter(|row| row.incarnation == me.incarnation);
         let reported = mine.map(|row| row.state);
-        Ok(match package_record.state {
-            PackageState::Creating if package_record.origin == PackageOrigin::Register => {
-                let due = is_due(package_record, mine.map(|row| (row.state, row.digest.is_some())));
+        Ok(match record.state {
+            PackageState::Creating if record.origin == PackageOrigin::Register => {
+                let due = is_due(record, mine.map(|row| (row.state, row.digest.is_some())));
                 (target && due).then_some(Task::TakePart(package))
             }
-            PackageState::Creating if is_standby(view, package_record, me)? => Some(Task::Ensure(package)),
+            PackageState::Creating if is_standby(view, record, me)? => Some(Task::Ensure(package)),
             PackageState::Creating => {
-                let known = package_record.manifest.is_some()
-                    && !package_record.uploading
-                    && package_record.coordinator != *me;
-                let is_lost = || Ok::<_, Rejection>(!nodes::is_alive(view, &package_record.coordinator)?);
+                let known = record.manifest.is_some() && !record.uploading && record.coordinator != *me;
+                let is_lost = || Ok::<_, Rejection>(!nodes::is_alive(view, &record.coordinator)?);
                 if known && reported == Some(CopyState::Present) && is_lost()? {
                     return Ok(Some(Task::TakeOver(package)));
                 }
                 // A takeover interrupts the fetches, and leaves their records as they are.
-                let is_interrupted =
-                    package_record.epoch > FIRST_EPOCH && reported == Some(CopyState::Fetching);
+                let is_interrupted = record.epoch > FIRST_EPOCH && reported == Some(CopyState::Fetching);
                 (known && target && (reported.is_none() || is_interrupted)).then_some(Task::Ensure(package))
             }
             PackageState::Ready => match reported {
@@ -378,7 +369,7 @@ impl PackageAgent {
                 }
                 let running = self.node.usage_counts.count(&package.op);
                 let pins = view.under::<PinKey>(&below(PinKey::PREFIX, &package.id))?;
-                let pinned = pins.first().filter(|_| package_record.state == PackageState::Removing);
+                let pinned = pins.first().filter(|_| record.state == PackageState::Removing);
                 if running == 0 && pinned.is_none() {
                     return Ok(Some(Task::Drop(package)));
                 }

@@ -60,11 +60,11 @@ pub(crate) async fn verify(
     Path((name, version)): Path<(String, String)>,
     query: Result<Query<VerifyQuery>, QueryRejection>,
 ) -> Result<Response, ApiError> {
-    let package_id = PackageId::new(&name, &version)?;
+    let id = PackageId::new(&name, &version)?;
     let Query(query) = query.map_err(|e| bad_request(e.body_text()))?;
     let op = query.op.filter(|op| !op.is_empty());
     let op = op.ok_or_else(|| bad_request("op is missing: pass the operation id of the copy to verify"))?;
-    let package = PackageRef { id: package_id, op };
+    let package = PackageRef { id, op };
     let session = session_of(&node)?;
     let _done = session.lost.clone().drop_guard();
     let found = load_record(&node, &session, &package).await?;
@@ -148,7 +148,7 @@ fn add_damage(response: &mut Verified, checked: Result<Option<VerifyReport>, Sto
 
 /// Handles `POST /packages/{name}/{version}/pull[?timeout_ms=N]`: responds when the package is PRESENT here.
 pub(crate) async fn pull(
-    State(node_state): State<Arc<PackageNode>>,
+    State(node): State<Arc<PackageNode>>,
     Path((name, version)): Path<(String, String)>,
     query: Result<Query<PullQuery>, QueryRejection>,
 ) -> Result<Response, ApiError> {
@@ -158,13 +158,13 @@ pub(crate) async fn pull(
     if limit.is_zero() {
         return Err(bad_request("invalid timeout_ms=0: expected a positive number of milliseconds"));
     }
-    let pulled = tokio::time::timeout(limit, pull_now(&node_state, &package)).await;
+    let pulled = tokio::time::timeout(limit, pull_now(&node, &package)).await;
     let found = pulled.unwrap_or_else(|_| {
-        let node = &node_state.name;
-        let text = format!("{package} is not on node {node} after {limit:?}; the node keeps fetching it");
+        let text =
+            format!("{package} is not on node {} after {limit:?}; the node keeps fetching it", node.name);
         Err(ApiError::new(StatusCode::GATEWAY_TIMEOUT, "TIMEOUT", text))
     })?;
-    Ok(axum::Json(Pulled::new(package, found, &node_state.name)).into_response())
+    Ok(axum::Json(Pulled::new(package, found, &node.name)).into_response())
 }
 
 async fn pull_now(node: &Arc<PackageNode>, package_id: &PackageId) -> Result<Package, ApiError> {

@@ -19,10 +19,10 @@ pub(crate) async fn inspect(
     modes: FileModes,
 ) -> Result<Arc<Inspection>, InspectError> {
     let roots = node.register_from.clone();
-    let PackageRef { id: package_id, op } = package.clone();
+    let PackageRef { id, op } = package.clone();
     let found = node.on_disk(move |store| match from {
-        None => store.inspect(&package_id.name, &package_id.version, &op),
-        Some(dir) => store.inspect_elsewhere(&package_id.name, &package_id.version, dir.as_ref(), &roots),
+        None => store.inspect(&id.name, &id.version, &op),
+        Some(dir) => store.inspect_elsewhere(&id.name, &id.version, dir.as_ref(), &roots),
     });
     let found = found.await?;
     Ok(Arc::new(if modes == FileModes::Recorded { found.with_modes()? } else { found }))
@@ -33,8 +33,8 @@ pub(crate) async fn adopt(
     package: &PackageRef,
     found: &Arc<Inspection>,
 ) -> Result<(), InspectError> {
-    let (PackageRef { id: package_id, op }, found) = (package.clone(), found.clone());
-    node.on_disk(move |store| store.adopt(&package_id.name, &package_id.version, &op, &found)).await
+    let (PackageRef { id, op }, found) = (package.clone(), found.clone());
+    node.on_disk(move |store| store.adopt(&id.name, &id.version, &op, &found)).await
 }
 
 /// Adopts the files in the package's directory on a target that was offline during the registration, if they match the

@@ -152,25 +152,22 @@ async fn ensure_locked(
     for_job: Option<&JobId>,
     lock: &HeldLock,
 ) -> Result<(), EnsureError> {
-    let package_id = &package.id;
+    let id = &package.id;
     let report = CopyReport {
-        package: package_id.clone(),
+        package: id.clone(),
         op: package.op.clone(),
         me: session.me.clone(),
         for_job: for_job.cloned(),
     };
-    let (scope, key) =
-        (Scope::copy_on(package_id, &report.me.node, for_job), CopyKey::new(package_id, &report.me.node));
+    let (scope, key) = (Scope::copy_on(id, &report.me.node, for_job), CopyKey::new(id, &report.me.node));
     let mut view = session.load(&*node.kv, scope.clone()).await?;
     if view.is_damaged(&key)? {
         // The record only describes this node's disk, so it is rebuilt from there.
         session.commit(&*node.kv, &scope, |view| discard(view, &key)).await?;
         view = session.load(&*node.kv, scope.clone()).await?;
     }
-    let Some(found) = view.get(&PackageKey::new(package_id))?.filter(|found| found.op == package.op) else {
-        return Err(
-            Rejection::new(Class::PackageNotReady, format!("package {package_id} was removed")).into()
-        );
+    let Some(found) = view.get(&PackageKey::new(id))?.filter(|found| found.op == package.op) else {
+        return Err(Rejection::new(Class::PackageNotReady, format!("package {id} was removed")).into());
     };
     let on_disk = match own_copy(node, package).await {
         Ok(on_disk) => on_disk,
@@ -184,7 +181,7 @@ async fn ensure_locked(
     if let Some(bytes) = on_disk {
         // A copy that this or an earlier boot verified needs only the quick check. Any other is hashed again.
         if let Some(row) = row.filter(|row| drains(row.state)) {
-            match quick_damage(node, package_id).await {
+            match quick_damage(node, id).await {
                 None if is_usable(&row, &report) => return Ok(()),
                 None => {
                     return Ok(session
@@ -203,19 +200,19 @@ async fn ensure_locked(
     let is_upload = found.state == PackageState::Creating || row.is_some_and(|row| row.disk_full);
     let space = if is_upload && for_job.is_none() { Space::AboveReserve } else { Space::Any };
     session.commit(&*node.kv, &scope, |view| fetching(view, &report, 0)).await?;
-    match fetch(node, session, package_id, &found, space).await {
+    match fetch(node, session, id, &found, space).await {
         Ok(bytes) => {
             node.metrics.fetches.get_or_create(&End { end: "ok" }).inc();
-            tracing::info!(package = %package_id, bytes, "fetched a package");
+            tracing::info!(package = %id, bytes, "fetched a package");
             Ok(session.commit(&*node.kv, &scope, |view| present(view, &report, bytes)).await?)
         }
         Err(error) => {
             node.metrics.fetches.get_or_create(&End { end: "failed" }).inc();
-            tracing::warn!(package = %package_id, error = error.why, "failed to fetch a package");
-            let record_failure = |view: &View| match view.get(&PackageKey::new(package_id))? {
+            tracing::warn!(package = %id, error = error.why, "failed to fetch a package");
+            let record_failure = |view: &View| match view.get(&PackageKey::new(id))? {
                 // The failure must not count against the new coordinator, which has the files or is getting them.
                 Some(now) if now.epoch > found.epoch => {
-                    Err(Rejection::fenced(format!("{package_id} has a new coordinator")))
+                    Err(Rejection::fenced(format!("{id} has a new coordinator")))
                 }
                 _ => error.plan(view, &report),
             };
@@ -248,13 +245,13 @@ pub(crate) async fn installed(
 /// Returns the size of the package's copy on disk, which may have been an orphan until now. It disposes of any other
 /// operation's copy.
 async fn own_copy(node: &PackageNode, package: &PackageRef) -> Result<Option<u64>, StoreError> {
-    let PackageRef { id: package_id, op } = package;
-    if let Some((_, bytes)) = installed(node, package_id).await?.filter(|(found, _)| found == op) {
+    let PackageRef { id, op } = package;
+    if let Some((_, bytes)) = installed(node, id).await?.filter(|(found, _)| found == op) {
         return Ok(Some(bytes));
     }
-    dispose_other(node, package_id, op).await?;
+    dispose_other(node, id, op).await?;
     reinstate_orphan(node, package).await?;
-    Ok(installed(node, package_id).await?.filter(|(found, _)| found == op).map(|(_, bytes)| bytes))
+    Ok(installed(node, id).await?.filter(|(found, _)| found == op).map(|(_, bytes)| bytes))
 }
 
 async fn fetch(
@@ -333,16 +330,16 @@ pub(crate) async fn drop_copy(
     let found = view.get(&PackageKey::new(&package.id))?.filter(|found| found.op == package.op);
     let keeps_files = found.as_ref().is_some_and(|found| found.keeps_files());
     let proven = found.is_some_and(|found| was_ready(&found));
-    let (package_id, op) = (package.id.clone(), package.op.clone());
+    let (id, op) = (package.id.clone(), package.op.clone());
     let given_up = node.on_disk(move |store| {
         if proven {
-            store.confirm(&package_id.name, &package_id.version, &op)?;
+            store.confirm(&id.name, &id.version, &op)?;
         }
         if keeps_files {
-            return store.set_aside(&package_id.name, &package_id.version, &op);
+            return store.set_aside(&id.name, &id.version, &op);
         }
         store.delete_orphan(&op)?;
-        store.give_up(&package_id.name, &package_id.version, &op)
+        store.give_up(&id.name, &id.version, &op)
     });
     let given_up = given_up.await.map_err(failed)?;
     session.commit(&*node.kv, &scope, |view| dropped(view, &report)).await?;
@@ -364,9 +361,7 @@ pub(crate) async fn forget(
     let key = PackageKey::new(&package.id);
     let view = session.load(&*node.kv, Scope::default().and_key(&key)).await?;
     let known = view.get(&key)?;
-    if known.is_some_and(|package_record| package_record.op == package.op)
-        || node.usage_counts.count(&package.op) > 0
-    {
+    if known.is_some_and(|record| record.op == package.op) || node.usage_counts.count(&package.op) > 0 {
         return Err(Rejection::wrong_state(format!("{} still exists or is in use", package.id)).into());
     }
     Ok(dispose(node, &package.id, &package.op).await.map_err(CopyError::from)?)

@@ -78,15 +78,15 @@ pub async fn recover_orphans(node: Arc<PackageNode>, session: ActiveSession) {
     }
     let mut backoff = Policy::UNAVAILABLE.start();
     let ready = loop {
-        match operations(&*node.kv, |package_record| package_record.state == PackageState::Ready).await {
+        match operations(&*node.kv, |record| record.state == PackageState::Ready).await {
             Ok(ready) => break ready,
             Err(error) => tracing::warn!(%error, "failed to read the package records; retrying"),
         }
         tokio::time::sleep(backoff.next_delay()).await;
     };
     for (name, version, op) in orphans.into_iter().filter(|(_, _, op)| ready.contains(op)) {
-        let Ok(package_record) = PackageId::new(&name, &version) else { continue };
-        let package = PackageRef { id: package_record, op };
+        let Ok(id) = PackageId::new(&name, &version) else { continue };
+        let package = PackageRef { id, op };
         if let Err(error) = ensure(&node, &session, &package, Requester::Node).await {
             tracing::warn!(package = %package.id, %error, "failed to reinstate a package");
         }

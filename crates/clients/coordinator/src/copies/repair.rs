@@ -47,11 +47,11 @@ pub(crate) struct UnverifiedCopy<'a> {
 impl UnverifiedCopy<'_> {
     /// Verifies the copy, repairs it if necessary, and reports it as PRESENT.
     pub(crate) async fn settle(self) -> Result<(), EnsureError> {
-        let CopyReport { package: package_id, op, .. } = self.report;
-        let scope = Scope::copy_on(package_id, &self.report.me.node, self.report.for_job.as_ref());
+        let CopyReport { package, op, .. } = self.report;
+        let scope = Scope::copy_on(package, &self.report.me.node, self.report.for_job.as_ref());
         let manifest = manifest_of(self.node, self.session, self.found).await?;
         let bytes = manifest.total_bytes();
-        let damage = match verify(self.node, package_id, op, &manifest).await.map_err(CopyError::from)? {
+        let damage = match verify(self.node, package, op, &manifest).await.map_err(CopyError::from)? {
             Some(report) => describe_damage(&report),
             None => Some("the copy is missing".to_owned()),
         };
@@ -70,12 +70,12 @@ impl UnverifiedCopy<'_> {
             ))
             .into());
         }
-        tracing::warn!(package = %package_id, damage, "the local copy of a package is damaged; replacing it");
+        tracing::warn!(%package, damage, "the local copy of a package is damaged; replacing it");
         self.session.commit(&*self.node.kv, &scope, |view| fetching(view, self.report, 0)).await?;
         match self.replace(manifest).await {
             Ok(()) => {
                 self.node.metrics.fetches.get_or_create(&End { end: "ok" }).inc();
-                tracing::info!(package = %package_id, bytes, "repaired the local copy of a package");
+                tracing::info!(%package, bytes, "repaired the local copy of a package");
                 Ok(self
                     .session
                     .commit(&*self.node.kv, &scope, |view| present(view, self.report, bytes))
@@ -84,7 +84,7 @@ impl UnverifiedCopy<'_> {
             Err(error) => {
                 self.node.metrics.fetches.get_or_create(&End { end: "failed" }).inc();
                 let reason = format!("the copy is damaged ({damage}), and its repair failed: {error}");
-                tracing::warn!(package = %package_id, reason, "failed to repair the local copy of a package");
+                tracing::warn!(%package, reason, "failed to repair the local copy of a package");
                 let error = CopyError { code: error.code, why: reason };
                 self.session.commit(&*self.node.kv, &scope, |view| error.plan(view, self.report)).await?;
                 Err(error.into())

@@ -21,22 +21,22 @@ pub(crate) fn sources_scope(package: &PackageId) -> Scope {
 ///
 /// Nodes with a damaged copy are included only if `include_damaged`: retries would download the same bad bytes forever.
 pub(crate) async fn find_sources(
-    node_state: &PackageNode,
+    node: &PackageNode,
     view: &View,
     package: &PackageId,
     found: &Package,
     manifest: &Manifest,
     include_damaged: bool,
 ) -> Result<Vec<String>, Rejection> {
-    let holders = sources(view, package, found, &node_state.name)?;
+    let holders = sources(view, package, found, &node.name)?;
     if !holders.is_empty() {
         return Ok(holders);
     }
     let mut peers = Vec::new();
-    for (live_node, node) in live_nodes(view)? {
-        let has_copy = view.created_at(&CopyKey::new(package, &live_node.node))?.is_some();
-        if live_node.node != node_state.name && (include_damaged || !has_copy) {
-            peers.extend(node.value.node_address.map(|address| node_state.fetcher.peers().at(address)));
+    for (peer, record) in live_nodes(view)? {
+        let has_copy = view.created_at(&CopyKey::new(package, &peer.node))?.is_some();
+        if peer.node != node.name && (include_damaged || !has_copy) {
+            peers.extend(record.value.node_address.map(|address| node.fetcher.peers().at(address)));
         }
     }
     let digests: Vec<Digest> = manifest.files().iter().map(|file| file.blake3).collect();

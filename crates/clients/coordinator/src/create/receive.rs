@@ -60,17 +60,17 @@ pub(super) async fn from_list(
     targets: &[String],
 ) -> Result<Sealed, CreateError> {
     let operation = &coordinator.operation;
-    let Operation { node: node_state, op, deadline, .. } = operation;
-    let (node, peers) = (&node_state.name, node_state.fetcher.peers());
+    let Operation { node, op, deadline, .. } = operation;
+    let (name, peers) = (&node.name, node.fetcher.peers());
     let reusable = reusable(operation, &manifest, &coordinator.actor).await?;
-    let upload = Arc::new(Upload::open(&node_state.store, node, op, manifest.clone(), reusable).await?);
-    node_state.uploads.add(op, &upload);
-    let view = node_state.views.borrow().clone();
-    let holders = upload.find_holders(peers, &asked_nodes(&view, node, targets, &manifest)).await;
+    let upload = Arc::new(Upload::open(&node.store, name, op, manifest.clone(), reusable).await?);
+    node.uploads.add(op, &upload);
+    let view = node.views.borrow().clone();
+    let holders = upload.find_holders(peers, &asked_nodes(&view, name, targets, &manifest)).await;
     // A client that has disconnected repeats its request, or else its upload times out below.
     let _ = response.send(Listed::Begun { op: op.clone(), missing: upload.missing() });
     let mut files = tokio::select! {
-        files = upload.complete(peers, node, holders, *deadline) => files?,
+        files = upload.complete(peers, name, holders, *deadline) => files?,
         error = wait_until_fenced(operation) => return Err(error),
     };
     // The same files, plus the modes that publishing applies.

@@ -33,10 +33,10 @@ pub(crate) async fn reinstate(
     actor: &Actor,
 ) -> Result<(), CreateError> {
     compare_content(operation, found, offered, offered_modes).await?;
-    let package_id = &operation.package;
+    let package = &operation.package;
     operation
-        .commit(&Scope::version(package_id), |view| cancel_removal(view, package_id, &found.op, actor))
+        .commit(&Scope::version(package), |view| cancel_removal(view, package, &found.op, actor))
         .await?;
-    tracing::info!(package = %package_id, "cancelled the removal of a package that was created again");
+    tracing::info!(%package, "cancelled the removal of a package that was created again");
     Ok(())
 }

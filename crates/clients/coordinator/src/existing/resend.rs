@@ -58,14 +58,14 @@ enum Gathered {
 
 /// Verifies the copies, and has further nodes fetch the package if those are too few.
 async fn gather(operation: &Operation, copies: u32) -> Result<Gathered, CreateError> {
-    let package_id = &operation.package;
+    let package = &operation.package;
     let (mut view, found) = load_ready(operation).await?;
     let restore = &Restore::new(operation, &found)?;
     let ask = async |holder: Holder| {
         let outcome = restore.on(&holder, holder.first_call).await;
         (holder.node, outcome)
     };
-    let mut asked = package_status(&view, package_id)?.holders();
+    let mut asked = package_status(&view, package)?.holders();
     let mut requests: FuturesUnordered<_> =
         holders_at(&view, &asked, Call::Verify)?.into_iter().map(ask).collect();
     let (mut intact, mut failures) = (Vec::new(), Vec::new());
@@ -73,7 +73,7 @@ async fn gather(operation: &Operation, copies: u32) -> Result<Gathered, CreateEr
         match outcome {
             Ok(()) => intact.push(node),
             Err(reason) => {
-                tracing::warn!(package = %package_id, node, reason, "failed to verify or add a copy");
+                tracing::warn!(%package, node, reason, "failed to verify or add a copy");
                 failures.push((node, reason));
                 (view, _) = load_ready(operation).await?;
             }
@@ -83,18 +83,18 @@ async fn gather(operation: &Operation, copies: u32) -> Result<Gathered, CreateEr
         }
         let failed: Vec<&str> = failures.iter().map(|(node, _)| node.as_str()).collect();
         let verified: Vec<&str> = intact.iter().map(String::as_str).collect();
-        if lacking_holders(&view, package_id, copies, &verified, &failed)?.is_empty() {
+        if lacking_holders(&view, package, copies, &verified, &failed)?.is_empty() {
             break;
         }
         if Instant::now() >= operation.deadline {
             return Err(CreateError::TimedOut(format!(
-                "{package_id} did not reach enough nodes within {:?}",
+                "{package} did not reach enough nodes within {:?}",
                 operation.timeout
             )));
         }
         let expected: Vec<&str> =
             asked.iter().map(String::as_str).filter(|node| !failed.contains(node)).collect();
-        let further = lacking_holders(&view, package_id, copies, &expected, &failed)?;
+        let further = lacking_holders(&view, package, copies, &expected, &failed)?;
         requests.extend(holders_at(&view, &further, Call::Pull)?.into_iter().map(ask));
         asked.extend(further);
     }
@@ -103,13 +103,13 @@ async fn gather(operation: &Operation, copies: u32) -> Result<Gathered, CreateEr
     }
     if intact.len() == 1 && copies > 1 {
         for (node, reason) in failures {
-            let row = view.readable(&CopyKey::new(package_id, &node))?;
+            let row = view.readable(&CopyKey::new(package, &node))?;
             if row.as_ref().is_some_and(|row| row.disk_full) || !nodes::runs_jobs(&view, &node)? {
                 continue;
             }
             let reason = format!("node {node} failed: {reason}");
             let is_damaged = row.is_some_and(|row| row.state == CopyState::Corrupt);
-            let is_in_use = view.count(&uses_on(package_id, &node))? > 0;
+            let is_in_use = view.count(&uses_on(package, &node))? > 0;
             return Ok(if is_damaged && is_in_use {
                 Gathered::DamagedInUse(reason)
             } else {

@@ -85,18 +85,18 @@ pub(crate) enum Source {
 /// Verifies and repairs every copy, and returns the package's status. Fails with UNIT_NOT_READY if no node has an intact
 /// copy afterwards.
 pub(crate) async fn restore(operation: &Operation, source: Source) -> Result<PackageStatus, CreateError> {
-    let Operation { node: node_state, package: package_id, .. } = operation;
+    let Operation { node, package, .. } = operation;
     let (view, found) = load_ready(operation).await?;
     let restore = Restore::new(operation, &found)?;
     let (mut holders, mut bystander) = (Vec::new(), None);
-    for (live_node, node) in live_nodes(&view)? {
-        let Some(address) = node.value.node_address else { continue };
-        let state = view.readable(&CopyKey::new(package_id, &live_node.node))?.map(|row| row.state);
+    for (peer, record) in live_nodes(&view)? {
+        let Some(address) = record.value.node_address else { continue };
+        let state = view.readable(&CopyKey::new(package, &peer.node))?.map(|row| row.state);
         let first_call = if state == Some(CopyState::Present) { Call::Verify } else { Call::Pull };
-        let holder = Holder { node: live_node.node, address, first_call };
+        let holder = Holder { node: peer.node, address, first_call };
         if state.is_some() || found.targets.contains(&holder.node) {
             holders.push(holder);
-        } else if holder.node == node_state.name {
+        } else if holder.node == node.name {
             bystander = Some(holder);
         }
     }
@@ -117,13 +117,13 @@ pub(crate) async fn restore(operation: &Operation, source: Source) -> Result<Pac
             Source::StagedFiles => "",
             Source::OtherCopies => "; send its files to restore it, for example with metactl icp create",
         };
-        let text = format!("{package_id} is LOST: no live node has an intact copy{advice}{reasons}");
+        let text = format!("{package} is LOST: no live node has an intact copy{advice}{reasons}");
         return Err(Rejection::new(Class::PackageNotReady, text).into());
     }
     // A node that had no source at first has one now.
     let failed = holders.iter().filter(|holder| failures.contains_key(&holder.node));
     for (node, reason) in restore.on_each(failed.map(|holder| (holder, Call::Pull)).collect()).await {
-        tracing::warn!(package = %package_id, node, reason, "failed to restore a copy");
+        tracing::warn!(%package, node, reason, "failed to restore a copy");
     }
     operation.status().await
 }

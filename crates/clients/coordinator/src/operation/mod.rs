@@ -90,9 +90,9 @@ impl Operation {
     }
 
     fn start(node: Arc<PackageNode>, package: PackageRef, epoch: u64, timeout: Duration) -> Self {
-        let PackageRef { id: package_id, op } = package;
-        let (deadline, _guard) = (Instant::now() + timeout, CoordinatorGuard::begin(&node, &package_id, &op));
-        Self { node, package: package_id, op, epoch, request: None, timeout, deadline, _guard }
+        let PackageRef { id, op } = package;
+        let (deadline, _guard) = (Instant::now() + timeout, CoordinatorGuard::begin(&node, &id, &op));
+        Self { node, package: id, op, epoch, request: None, timeout, deadline, _guard }
     }
 
     /// Sets the request id whose record gets the outcome.
@@ -160,12 +160,12 @@ impl Operation {
     /// Waits until enough targets hold the package, then marks it READY. Replaces a target that fails, if the
     /// request allows another node.
     pub(crate) async fn wait_and_mark_ready(&self) -> Result<(), CreateError> {
-        let (package_id, op) = (&self.package, &self.op);
+        let (package, op) = (&self.package, &self.op);
         let mut backoff = Policy::UNAVAILABLE.start();
         loop {
             let mut waiting = Vec::new();
             let progress = self
-                .wait_for(|view| match progress(view, package_id, op)? {
+                .wait_for(|view| match progress(view, package, op)? {
                     Progress::Waiting { on } => {
                         waiting = on;
                         Ok(None)
@@ -176,7 +176,7 @@ impl Operation {
             match progress {
                 Some(Progress::Enough) => {
                     let scope = self.scope();
-                    match self.commit(&scope, |view| ready(view, package_id, op, self.epoch)).await {
+                    match self.commit(&scope, |view| ready(view, package, op, self.epoch)).await {
                         // A target died or failed in the meantime, so check again.
                         Err(CreateError::Rejected(rejection)) if rejection.class == Class::NotYet => {
                             sleep(backoff.next_delay()).await;
@@ -187,13 +187,13 @@ impl Operation {
                 Some(Progress::Failed { reason, disk_full }) => {
                     let scope = self.scope();
                     let added_replacement =
-                        self.commit(&scope, |view| stand_in(view, package_id, op, self.epoch)).await?;
+                        self.commit(&scope, |view| stand_in(view, package, op, self.epoch)).await?;
                     if !added_replacement {
                         let error = if disk_full { CreateError::Full } else { CreateError::Undone };
                         return Err(error(reason));
                     }
                     tracing::warn!(
-                        package = %package_id,
+                        %package,
                         reason,
                         "a target node failed to store the package, or was lost; using another node"
                     );
@@ -218,24 +218,24 @@ impl Operation {
     /// Rolls the operation back. Waits briefly for the nodes to delete or return their files, so that the name is free
     /// when the client gets the response. If that takes longer, a dispatcher finishes the rollback.
     pub(crate) async fn roll_back(&self, reason: &str) {
-        let (package_id, op, epoch) = (&self.package, &self.op, self.epoch);
-        tracing::warn!(package = %package_id, op, reason, "package operation failed; rolling it back on every node");
+        let (package, op, epoch) = (&self.package, &self.op, self.epoch);
+        tracing::warn!(%package, op, reason, "package operation failed; rolling it back on every node");
         // The operation's own deadline may have passed.
         let (scope, deadline) = (self.scope(), Instant::now() + UNDO_WAIT);
-        let planner = |view: &View| abort(view, package_id, op, epoch, reason);
+        let planner = |view: &View| abort(view, package, op, epoch, reason);
         let commit_abort = || async { Ok(records::commit(&*self.node.kv, &scope, planner).await?) };
         match timeout_at(deadline, retry(RetryOn::StoreErrors, deadline, commit_abort)).await {
             Ok(Ok(_)) => {}
             Ok(Err(CreateError::Rejected(rejection))) => {
-                tracing::warn!(package = %package_id, %rejection, "rollback rejected; another node will complete it");
+                tracing::warn!(%package, %rejection, "rollback rejected; another node will complete it");
                 return;
             }
             Ok(Err(_)) | Err(_) => {
-                tracing::warn!(package = %package_id, "timed out starting the rollback; the package agent will retry it")
+                tracing::warn!(%package, "timed out starting the rollback; the package agent will retry it")
             }
         }
         if timeout_at(deadline, self.delete_record_after_copies()).await.is_err() {
-            tracing::info!(package = %package_id, "the rollback continues in the background");
+            tracing::info!(%package, "the rollback continues in the background");
         }
     }
 

@@ -96,8 +96,8 @@ async fn register(
         Reserved::Joined { .. } => return Err(still_running(&coordinator.params.package).into()),
     };
     let Coordinator { operation, params, .. } = &coordinator;
-    let (package_id, op) = (&operation.package, &operation.op);
-    tracing::info!(package = %package_id, op, ?targets, from = params.from, "started registering a package");
+    let (package, op) = (&operation.package, &operation.op);
+    tracing::info!(%package, op, ?targets, from = params.from, "started registering a package");
 
     let outcome = async {
         // 2. Wait until each live target has hashed its files, and has recorded the digest of their list or a failure.
@@ -128,6 +128,6 @@ async fn register(
         operation.roll_back(&reason).await;
         return Err(error);
     }
-    tracing::info!(package = %package_id, op, "registered a package; it is READY");
+    tracing::info!(%package, op, "registered a package; it is READY");
     coordinator.status().await
 }

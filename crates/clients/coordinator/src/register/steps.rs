@@ -128,16 +128,16 @@ impl Coordinator {
     /// Gets the full inspection results of these nodes. A node that does not respond is UNREACHABLE.
     async fn fetch_findings(&self, nodes: &[&String]) -> Result<Findings, RegisterError> {
         let view = self.read_records().await?;
-        let node_state = &self.operation.node;
-        let asked = nodes.iter().map(|node| {
-            let address = view.get(&NodeKey::new(node)).ok().flatten().and_then(|n| n.value.node_address);
+        let node = &self.operation.node;
+        let asked = nodes.iter().map(|name| {
+            let address = view.get(&NodeKey::new(name)).ok().flatten().and_then(|n| n.value.node_address);
             async move {
                 let found = match address {
-                    _ if **node == node_state.name => node_state
+                    _ if **name == node.name => node
                         .inspections
                         .finding(&self.operation.op)
                         .ok_or("the node no longer has its inspection result".to_owned()),
-                    Some(address) => self.fetch_finding(node_state.fetcher.peers().at(address)).await,
+                    Some(address) => self.fetch_finding(node.fetcher.peers().at(address)).await,
                     None => Err("the node is no longer registered".to_owned()),
                 };
                 let found = found.unwrap_or_else(|error| Finding::Rejected {
@@ -145,7 +145,7 @@ impl Coordinator {
                     file: None,
                     error,
                 });
-                ((*node).clone(), found)
+                ((*name).clone(), found)
             }
         });
         Ok(join_all(asked).await.into_iter().collect::<BTreeMap<_, _>>())

@@ -46,31 +46,28 @@ pub(crate) async fn take_part(
     let _guard = lock.lock().await;
     let view = session.load(&*node.kv, Scope::copy_on(&package.id, &session.me.node, None)).await?;
     let me = &session.me;
-    let package_record =
-        view.get(&PackageKey::new(&package.id))?.filter(|package_record| package_record.op == package.op);
-    let Some(package_record) =
-        package_record.filter(|package_record| package_record.state == PackageState::Creating)
-    else {
+    let record = view.get(&PackageKey::new(&package.id))?.filter(|record| record.op == package.op);
+    let Some(record) = record.filter(|record| record.state == PackageState::Creating) else {
         return Ok(());
     };
     let row = view.get(&CopyKey::new(&package.id, &me.node))?;
     let row = row.filter(|row| row.op == package.op && row.incarnation == me.incarnation);
-    if !is_due(&package_record, row.as_ref().map(|row| (row.state, row.digest.is_some()))) {
+    if !is_due(&record, row.as_ref().map(|row| (row.state, row.digest.is_some()))) {
         return Ok(());
     }
     let found = match node.inspections.files(&package.op).filter(|_| row.is_some()) {
         Some(found) => found,
-        None => match clear_and_inspect(node, package, &package_record).await? {
+        None => match clear_and_inspect(node, package, &record).await? {
             Ok(found) => found,
             Err(error) => return report_failure(node, session, package, &error).await,
         },
     };
-    match &package_record.manifest {
+    match &record.manifest {
         None => report_inspected(node, session, package, &found).await,
         Some(announced) if *announced == found.digest().to_string() => {
-            if package_record.from.is_some() {
+            if record.from.is_some() {
                 let bytes = lacking_bytes(node, &package.op, &found.manifest).await;
-                if let Err(error) = check_reserve(node, package_record.origin, bytes).await {
+                if let Err(error) = check_reserve(node, record.origin, bytes).await {
                     return report_failure(node, session, package, &error.into()).await;
                 }
             }
@@ -88,10 +85,10 @@ pub(crate) async fn take_part(
 async fn clear_and_inspect(
     node: &PackageNode,
     package: &PackageRef,
-    package_record: &Package,
+    record: &Package,
 ) -> Result<Result<Arc<Inspection>, InspectError>, EnsureError> {
     dispose_other(node, &package.id, &package.op).await.map_err(CopyError::from)?;
-    Ok(inspect(node, package, package_record.from.clone(), FileModes::of(package_record)).await)
+    Ok(inspect(node, package, record.from.clone(), FileModes::of(record)).await)
 }
 
 async fn report_inspected(
@@ -142,8 +139,7 @@ async fn report_failure(
 pub(crate) async fn confirm(node: &PackageNode, package: &PackageRef) -> Result<(), EnsureError> {
     let lock = node.copy_locks.of(&package.op);
     let _guard = lock.lock().await;
-    let PackageRef { id: package_id, op } = package.clone();
-    let confirmed =
-        node.on_disk(move |store| store.confirm(&package_id.name, &package_id.version, &op)).await;
+    let PackageRef { id, op } = package.clone();
+    let confirmed = node.on_disk(move |store| store.confirm(&id.name, &id.version, &op)).await;
     confirmed.map(|_| ()).map_err(|e| CopyError::from(e).into())
 }

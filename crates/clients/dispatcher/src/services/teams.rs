@@ -196,8 +196,8 @@ pub(crate) async fn hand_over_files(
     let keys = Vec::from_iter(packages.into_iter().map(PackageKey::new));
     let transfer = Transfer::to_user(user);
     Run::new(app, &transfer)
-        .hand_over_keys(&keys, |_, package_record| {
-            package_record.origin == PackageOrigin::Private && package_record.owned_by() == actor.name()
+        .hand_over_keys(&keys, |_, package| {
+            package.origin == PackageOrigin::Private && package.owned_by() == actor.name()
         })
         .await
 }

@@ -49,12 +49,12 @@ async fn a_dispatcher_takes_no_lease_while_frozen_and_registers_right_after_the_
         if !runs_node {
             disable_node(&mut options);
         }
-        let host = NodeConfig {
+        let config = NodeConfig {
             work_dir: dir.path().join(name).join("work"),
             listen_node: Some(testkit::own_port()),
             ..NodeConfig::default()
         };
-        dispatchers.push(hosting::start(kv.clone(), options, host, None, shutdown.clone()).await.unwrap());
+        dispatchers.push(hosting::start(kv.clone(), options, config, None, shutdown.clone()).await.unwrap());
     }
     let mut sessions: Vec<_> = dispatchers.iter().map(|dispatcher| dispatcher.session.clone()).collect();
     // A fixed sleep, because the test checks that nothing happens in this time.

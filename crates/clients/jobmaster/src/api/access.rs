@@ -2,7 +2,7 @@
 //!
 //! Any node can read every package and create one in any user's name. Without `security.node-identity`, it can also
 //! read all job output.
-//! Callers check the server's role when they connect, so a revoked server keeps its open connections until they close.
+//! Callers check a node's role when they connect, so a revoked node keeps its open connections until they close.
 
 use axum::extract::{Request, State};
 use axum::http::StatusCode;

@@ -38,21 +38,21 @@ const SEARCH_DEADLINE: Duration = Duration::from_secs(5);
 static INSPECTIONS: Semaphore = Semaphore::const_new(8);
 
 pub(super) async fn start(
-    State(node_state): State<Arc<NodeState>>,
+    State(node): State<Arc<NodeState>>,
     Json(query): Json<StartQuery>,
 ) -> Result<Json<StartReport>, ApiError> {
-    let Some(node) = node_state.applications.clone() else {
+    let Some(support) = node.applications.clone() else {
         return Err(Rejection::wrong_state("it has no engine.flink.state-dir").into());
     };
-    if let Some(problem) = node_state.mounts.problem() {
+    if let Some(problem) = node.mounts.problem() {
         return Err(disk_failed(problem));
     }
-    let end = node_state.shutdown.token().child_token();
+    let end = node.shutdown.token().child_token();
     let _on_return = end.clone().drop_guard();
     let inspected = async {
         let permit = INSPECTIONS.acquire().await;
         blocking(move || {
-            let (_permit, options, installations) = (permit, &node_state.options, &node.installations);
+            let (_permit, options, installations) = (permit, &node.options, &support.installations);
             let access = StateAccess::new(
                 &options.config,
                 options.sandbox.level.as_ref(),
@@ -72,10 +72,10 @@ pub(super) async fn start(
 }
 
 pub(super) async fn occupied(
-    State(node_state): State<Arc<NodeState>>,
+    State(node): State<Arc<NodeState>>,
     Json(query): Json<OccupancyQuery>,
 ) -> Result<Json<bool>, ApiError> {
-    let root = node_state.applications.as_ref().and_then(|node| node.installations.local_state_dir());
+    let root = node.applications.as_ref().and_then(|support| support.installations.local_state_dir());
     let inspected = async {
         let permit = INSPECTIONS.acquire().await;
         // The first application creates the state directory.
@@ -88,7 +88,7 @@ pub(super) async fn occupied(
             let _permit = permit;
             storage.is_occupied(&query.directory)
         };
-        on_storage(&node_state, None, inspect).await.map(|(_, is_occupied)| is_occupied)
+        on_storage(&node, None, inspect).await.map(|(_, is_occupied)| is_occupied)
     };
     let is_local = root.is_some();
     match timeout(if is_local { INSPECTION_DEADLINE } else { OCCUPANCY_DEADLINE }, inspected).await {
@@ -103,21 +103,21 @@ pub(super) async fn occupied(
 }
 
 pub(super) async fn earlier(
-    State(node_state): State<Arc<NodeState>>,
+    State(node): State<Arc<NodeState>>,
     Json(query): Json<EarlierQuery>,
 ) -> Result<Json<EarlierFiles>, ApiError> {
-    let Some(node) = node_state.applications.clone() else {
+    let Some(support) = node.applications.clone() else {
         return Err(Rejection::wrong_state("it has no engine.flink.state-dir").into());
     };
-    if let Some(problem) = node_state.mounts.problem() {
+    if let Some(problem) = node.mounts.problem() {
         return Err(disk_failed(problem));
     }
-    let (directory, end) = (node.installations.state_dir.clone(), node_state.shutdown.token().child_token());
+    let (directory, end) = (support.installations.state_dir.clone(), node.shutdown.token().child_token());
     let _on_return = end.clone().drop_guard();
     let searched = async {
         let permit = INSPECTIONS.acquire().await;
         blocking(move || {
-            let (_permit, installations) = (permit, &node.installations);
+            let (_permit, installations) = (permit, &support.installations);
             match StateDir::open(installations, end) {
                 Ok(storage) => storage.earlier_files(&installations.state_dir, &query.deployment),
                 // The first application creates the state directory.
@@ -161,23 +161,23 @@ pub(super) async fn delete(
 
 /// Runs `work`, and returns the directory's URL with the result. The work ends when the caller disconnects.
 async fn on_storage<T: Send + 'static>(
-    node_state: &NodeState,
+    node: &NodeState,
     expected: Option<String>,
     work: impl FnOnce(&StateDir) -> io::Result<T> + Send + 'static,
 ) -> Result<(String, T), ApiError> {
-    let Some(node) = node_state.applications.clone() else {
+    let Some(support) = node.applications.clone() else {
         return Err(Rejection::wrong_state("it has no engine.flink.state-dir").into());
     };
-    let directory = node.installations.state_dir.clone();
+    let directory = support.installations.state_dir.clone();
     if expected.is_some_and(|expected| expected != directory) {
         return Err(Rejection::wrong_state(format!("its state directory has changed to {directory}")).into());
     }
-    if let Some(problem) = node_state.mounts.problem() {
+    if let Some(problem) = node.mounts.problem() {
         return Err(disk_failed(problem));
     }
-    let end = node_state.shutdown.token().child_token();
+    let end = node.shutdown.token().child_token();
     let (_on_disconnect, of_work) = (end.clone().drop_guard(), end.clone());
-    let mut running = Box::pin(blocking(move || work(&StateDir::open(&node.installations, of_work)?)));
+    let mut running = Box::pin(blocking(move || work(&StateDir::open(&support.installations, of_work)?)));
     let mut outcome = timeout(DEADLINE, &mut running).await;
     if outcome.is_err() {
         end.cancel();

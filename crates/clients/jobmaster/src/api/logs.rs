@@ -40,14 +40,14 @@ fn in_index(since_ms: u64, host_offset_ms: i64) -> u64 {
 }
 
 /// Explains why an attempt's directory is gone. `what` is the part of it that was requested. Reads the disk.
-pub(super) fn why_missing(node_state: &NodeState, job: &JobId, attempt: u32, what: &str) -> String {
-    let (node, kept) = (&node_state.options.name, attempts_of(&node_state.jobs_dir.join(job.as_str())));
+pub(super) fn why_missing(node: &NodeState, job: &JobId, attempt: u32, what: &str) -> String {
+    let (name, kept) = (&node.options.name, attempts_of(&node.jobs_dir.join(job.as_str())));
     let deleted = format!("the {what} of attempt {attempt} of job {job} was deleted");
-    if kept.is_empty() && freed::contains(&node_state.jobs_dir, job) {
+    if kept.is_empty() && freed::contains(&node.jobs_dir, job) {
         let remedy = if what == "output" { "ship logs to keep them" } else { "copy files earlier" };
-        format!("{deleted} to free disk space on node {node}: {remedy}, or enlarge that disk")
+        format!("{deleted} to free disk space on node {name}: {remedy}, or enlarge that disk")
     } else if kept.iter().filter(|(number, _)| *number > attempt).count() >= ATTEMPTS_KEPT {
-        format!("{deleted}: node {node} keeps the last {ATTEMPTS_KEPT} attempts of a job")
+        format!("{deleted}: node {name} keeps the last {ATTEMPTS_KEPT} attempts of a job")
     } else {
         format!(
             "attempt {attempt} of job {job} is not on this node: it ran elsewhere, or its {what} was deleted"

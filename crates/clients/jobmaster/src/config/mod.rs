@@ -30,7 +30,7 @@ use crate::config::sandbox::{SandboxConfig, SandboxState};
 const AUTO_ISOLATION: &str = "auto";
 
 server_runtime::config! {
-    /// Configuration that nodes share with dispatchers that host JobMasters.
+    /// Configuration that nodes share with dispatchers that embed a node.
     pub struct NodeConfig {
         include { security: server_runtime::security::SecurityOptions, sandbox: SandboxConfig, resources: ResourceConfig, flink_tls: FlinkTlsOptions }
         /// Directory for this node's packages, job attempts and job output. Each process needs its own. The path must
@@ -196,7 +196,7 @@ impl JobmasterConfig {
     }
 }
 
-/// The options of a node: its configuration, plus what the hosting process decides.
+/// The options of a node: its configuration, plus what its process decides.
 #[derive(Debug, Clone)]
 pub struct NodeOptions {
     /// The node's name, unique in the cluster.
@@ -211,7 +211,7 @@ pub struct NodeOptions {
     pub insecure: bool,
     /// The rest of the configuration.
     pub config: NodeConfig,
-    /// The roles to register. A dispatcher that hosts JobMasters has both.
+    /// The roles to register. A dispatcher that embeds a node has both.
     pub roles: Vec<Role>,
     /// `[http[s]://]HOST:PORT[/PREFIX]` of the REST API, for a dispatcher.
     pub rest_address: Option<String>,

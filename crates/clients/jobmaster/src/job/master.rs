@@ -46,9 +46,8 @@ impl JobMaster {
     ///
     /// Every log line has the job, the trigger id and the node.
     pub(crate) async fn run(self, left: Option<RunningAttempt>, claimed: Option<View>) -> bool {
-        let Owner { node: node_state, id, epoch, .. } = &self.owner;
-        let span =
-            tracing::info_span!("job", job = %id, trigger = Empty, node = node_state.options.name, epoch);
+        let Owner { node, id, epoch, .. } = &self.owner;
+        let span = tracing::info_span!("job", job = %id, trigger = Empty, node = node.options.name, epoch);
         Box::pin(self.supervise_and_finish(left, claimed)).instrument(span).await
     }
 

@@ -56,7 +56,7 @@ pub(super) async fn maintain_owner(
                 permit.confirm(&fence);
                 tracing::debug!(attempt, witnesses = fence.witnesses.len(), "set the attempt's fence");
             }
-            // The host, which has the sender, outlives its JobMasters.
+            // The node, which has the sender, outlives its JobMasters.
             let _ = witnesses.changed().await;
         }
     };

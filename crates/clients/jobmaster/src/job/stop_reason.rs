@@ -108,9 +108,7 @@ fn reason_in(view: &View, id: &JobId, epoch: Revision, job: &Job, main_started: 
     }
     let Some(owner) = owner else { return Some(StopReason::Fenced(format!("epoch {epoch} is over"))) };
     let forced = |package: &&PackageRef| match view.get(&PackageKey::new(&package.id)) {
-        Ok(Some(package_record)) => {
-            package_record.op != package.op || package_record.state == PackageState::Purging
-        }
+        Ok(Some(record)) => record.op != package.op || record.state == PackageState::Purging,
         Ok(None) => true,
         Err(_) => false,
     };

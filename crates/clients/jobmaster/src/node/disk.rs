@@ -20,21 +20,24 @@ const MIN_FREE: ByteSize = ByteSize(64 << 10);
 const MIN_FREE_INODES: u64 = 32;
 
 /// Runs until it is dropped.
-pub(super) async fn report(node_state: Arc<NodeState>, session: ActiveSession) {
+pub(super) async fn report(node: Arc<NodeState>, session: ActiveSession) {
     let key = NodeKey::new(&session.me.node);
-    let reserve = ByteSize(node_state.options.config.min_free.0.max(MIN_FREE.0));
+    let reserve = ByteSize(node.options.config.min_free.0.max(MIN_FREE.0));
     let mut reported = None;
     loop {
-        let node = node_state.clone();
+        let shared = node.clone();
         let found =
-            blocking(move || node.mounts.problem().or(problem(&node.options.config.work_dir, reserve))).await;
+            blocking(move || shared.mounts.problem().or(problem(&shared.options.config.work_dir, reserve)))
+                .await;
         let record = |view: &View| {
-            let Some(mut node) = view.get(&key)?.map(|node| node.value) else { return Ok(Plan::already(())) };
-            node.set_disk_problem(found.as_deref());
-            nodes::update(view, &session.me, &node)
+            let Some(mut own) = view.get(&key)?.map(|found| found.value) else {
+                return Ok(Plan::already(()));
+            };
+            own.set_disk_problem(found.as_deref());
+            nodes::update(view, &session.me, &own)
         };
         if found != reported
-            && session.commit(&*node_state.kv, &Scope::default().and_key(&key), record).await.is_ok()
+            && session.commit(&*node.kv, &Scope::default().and_key(&key), record).await.is_ok()
         {
             match &found {
                 Some(problem) => tracing::warn!(problem, "a disk has a problem; taking no new jobs"),

@@ -145,7 +145,7 @@ impl Node {
             rounds: rounds.clone(),
             shutdown: shutdown.clone(),
         };
-        let node_state = Arc::new(NodeState {
+        let node = Arc::new(NodeState {
             argument_files: Default::default(),
             self_tests: SelfTests::new(&options.config, flink.as_deref(), installations),
             clock,
@@ -172,35 +172,30 @@ impl Node {
             shutdown: shutdown.clone(),
             options,
         });
-        reattach::adopt(&node_state, attempts);
-        metrics
-            .with(|registry| registry.register_collector(Box::new(OutageGauges(node_state.pipes.clone()))));
-        let app = api::routes(node_state.clone()).merge(ops_routes(metrics.clone(), readiness.clone()));
+        reattach::adopt(&node, attempts);
+        metrics.with(|registry| registry.register_collector(Box::new(OutageGauges(node.pipes.clone()))));
+        let app = api::routes(node.clone()).merge(ops_routes(metrics.clone(), readiness.clone()));
         let security = port.protection.security.clone();
-        tokio::spawn(report_security(node_state.kv.clone(), security.clone(), node_state.session.clone()));
-        tokio::spawn(report_failures(
-            node_state.kv.clone(),
-            node_state.rounds.clone(),
-            node_state.session.clone(),
-        ));
-        port.serve(listener, app, node_state.kv.clone(), &shutdown);
-        tokio::spawn(shutdown.token().run_until_cancelled_owned(self_tests::run(node_state.clone())));
-        tokio::spawn(shutdown.token().run_until_cancelled_owned(files::run(node_state.clone())));
-        if let Some(flink) = node_state.flink.clone() {
-            let polls = flink.clone().poll(CancelledJobs::new(node_state.kv.clone()));
-            let kv = node_state.kv.clone();
+        tokio::spawn(report_security(node.kv.clone(), security.clone(), node.session.clone()));
+        tokio::spawn(report_failures(node.kv.clone(), node.rounds.clone(), node.session.clone()));
+        port.serve(listener, app, node.kv.clone(), &shutdown);
+        tokio::spawn(shutdown.token().run_until_cancelled_owned(self_tests::run(node.clone())));
+        tokio::spawn(shutdown.token().run_until_cancelled_owned(files::run(node.clone())));
+        if let Some(flink) = node.flink.clone() {
+            let polls = flink.clone().poll(CancelledJobs::new(node.kv.clone()));
+            let kv = node.kv.clone();
             let tasks = async move { tokio::join!(flink_leader::follow(&*kv, &flink.cluster), polls) };
             tokio::spawn(shutdown.token().run_until_cancelled_owned(tasks));
         }
-        if let Some(node) = node_state.applications.clone() {
+        if let Some(support) = node.applications.clone() {
             tokio::spawn(
                 shutdown
                     .token()
-                    .run_until_cancelled_owned(direct::keep_archives(node_state.options.clone(), node)),
+                    .run_until_cancelled_owned(direct::keep_archives(node.options.clone(), support)),
             );
         }
         let runner = Runner {
-            node: node_state.clone(),
+            node: node.clone(),
             work_dir,
             inherited,
             readiness: readiness.clone(),
@@ -209,7 +204,7 @@ impl Node {
             offer,
         };
         shutdown.spawn("container runner", runner.run(session_in));
-        Ok(Self { node: node_state, address, readiness, metrics })
+        Ok(Self { node, address, readiness, metrics })
     }
 
     /// Returns the address that the node API listens on.
@@ -222,12 +217,12 @@ impl Node {
         self.node.session.clone()
     }
 
-    /// Returns the witness id of the dispatcher that hosts this node.
+    /// Returns the witness id of the dispatcher that embeds this node.
     pub fn witness_id(&self) -> String {
         NodeRecord::witness_id_of(&self.node.options.name, &self.node.work_dir_id)
     }
 
-    /// Returns the clock, which the dispatcher that hosts this node shares.
+    /// Returns the clock, which the dispatcher that embeds this node shares.
     pub fn clock(&self) -> MemberClock {
         self.node.clock.clone()
     }

@@ -28,19 +28,19 @@ pub(super) struct NodePort {
 impl NodePort {
     /// Loads the TLS files.
     pub(crate) fn load(options: &NodeOptions) -> Result<Self, NodeError> {
-        let host = &options.config;
-        let (addr, last_port) = host.node_ports();
+        let config = &options.config;
+        let (addr, last_port) = config.node_ports();
         let listen = Listen {
             addr,
             key: "listen.node",
             exposes: "any client can deploy code here, and read packages and job output",
             insecure: options.insecure,
         };
-        // A dispatcher that hosts JobMasters has one certificate for both of its ports.
+        // A dispatcher that embeds a node has one certificate for both of its ports.
         let is_dispatcher = options.roles.contains(&Role::Dispatcher);
         let role = if is_dispatcher { tls_kit::Role::Dispatcher } else { tls_kit::Role::Node };
-        let mut protection = PortSecurity::load(&host.security, role, LISTENER, addr)?;
-        if !host.security.enable {
+        let mut protection = PortSecurity::load(&config.security, role, LISTENER, addr)?;
+        if !config.security.enable {
             listen.check()?;
         }
         let holder =
@@ -54,8 +54,8 @@ impl NodePort {
             );
             return Err(ConfigError::invalid("security.node-identity", text).into());
         }
-        protection.check_advertised("advertise.node", &host.advertise_node)?;
-        protection.guard = protection.guard.advertising(&host.advertise_node);
+        protection.check_advertised("advertise.node", &config.advertise_node)?;
+        protection.guard = protection.guard.advertising(&config.advertise_node);
         Ok(Self { protection, listen, last_port })
     }
 

@@ -14,23 +14,23 @@ use crate::supervisor::work_dir::WorkDir;
 
 /// `address` is the one that the node API listens on.
 pub(super) fn describe(
-    node_state: &NodeState,
+    node: &NodeState,
     work_dir: &WorkDir,
     address: SocketAddr,
     security: &Security,
     offer: &Offer,
 ) -> NodeRecord {
-    let options = &node_state.options;
+    let options = &node.options;
     let address = options.advertised(address);
-    let mut node = NodeRecord {
+    let mut record = NodeRecord {
         roles: options.roles.clone(),
         rest_address: None,
         node_address: Some(address),
         slots: options.slots(),
         version: server_runtime::version::get().into(),
         java: None,
-        flink: node_state.flink.as_ref().map(|flink| flink.cluster.address()),
-        flink_home: node_state.flink.as_ref().and_then(|flink| flink.home()),
+        flink: node.flink.as_ref().map(|flink| flink.cluster.address()),
+        flink_home: node.flink.as_ref().and_then(|flink| flink.home()),
         single_enable: options.single_enable,
         boot: work_dir.boot.clone(),
         started_at_ms: now_ms(),
@@ -39,34 +39,34 @@ pub(super) fn describe(
         extra: Default::default(),
     };
     if let Some(url) = &options.rest_address {
-        node.set_rest_url(url);
+        record.set_rest_url(url);
     }
-    node_state.self_tests.findings.borrow().apply_to(&mut node);
-    node.set_security(&security_status(security));
-    let applications = node_state.applications.as_ref().map(|it| &it.installations);
-    node.advertise(capabilities(&node, applications));
-    if node_state.applications.as_ref().is_some_and(|applications| applications.ports.is_some()) {
-        node.advertise(Capability::PORT_RANGE);
+    node.self_tests.findings.borrow().apply_to(&mut record);
+    record.set_security(&security_status(security));
+    let applications = node.applications.as_ref().map(|it| &it.installations);
+    record.advertise(capabilities(&record, applications));
+    if node.applications.as_ref().is_some_and(|applications| applications.ports.is_some()) {
+        record.advertise(Capability::PORT_RANGE);
     }
     if !options.config.reattach_timeout.is_zero() {
-        node.advertise(Capability::REATTACH);
+        record.advertise(Capability::REATTACH);
     }
-    if node.is_dispatcher() {
-        node.set_witness_id(Some(&NodeRecord::witness_id_of(&options.name, &work_dir.id)));
+    if record.is_dispatcher() {
+        record.set_witness_id(Some(&NodeRecord::witness_id_of(&options.name, &work_dir.id)));
     }
-    node.set_flink_line(applications.map(|it| it.default.as_str()));
+    record.set_flink_line(applications.map(|it| it.default.as_str()));
     if !security.is_enabled() {
         let job_user =
             options.sandbox.level.as_ref().filter(|level| level.changes_user).map(|level| level.account.uid);
-        node.set_accounts([connections::own_uid()].into_iter().chain(job_user).collect());
+        record.set_accounts([connections::own_uid()].into_iter().chain(job_user).collect());
     }
-    node.set_offer(offer);
-    node.set_settings(&options.cluster_wide());
-    node.set_labels(&options.config.resources.labels().unwrap_or_default());
-    node.set_sealing_key(Some(&node_state.recipient.public_key()));
-    node.set_fault(&Fault::SANDBOX, options.sandbox.fault.as_deref());
-    node.set_isolation_warning(options.sandbox.warning.as_deref());
-    node
+    record.set_offer(offer);
+    record.set_settings(&options.cluster_wide());
+    record.set_labels(&options.config.resources.labels().unwrap_or_default());
+    record.set_sealing_key(Some(&node.recipient.public_key()));
+    record.set_fault(&Fault::SANDBOX, options.sandbox.fault.as_deref());
+    record.set_isolation_warning(options.sandbox.warning.as_deref());
+    record
 }
 
 /// Returns the capabilities that this node advertises.

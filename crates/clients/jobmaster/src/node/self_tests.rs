@@ -109,18 +109,19 @@ async fn check_plugins(node: &NodeState) -> ! {
 }
 
 /// Keeps the findings in the record of a session, until it is dropped. It writes only when they change.
-pub(super) async fn report(node_state: Arc<NodeState>, session: ActiveSession) {
+pub(super) async fn report(node: Arc<NodeState>, session: ActiveSession) {
     let key = NodeKey::new(&session.me.node);
-    let mut findings = node_state.self_tests.findings.subscribe();
+    let mut findings = node.self_tests.findings.subscribe();
     loop {
         let current = findings.borrow_and_update().clone();
         let record = |view: &View| {
-            let Some(mut node) = view.get(&key)?.map(|node| node.value) else { return Ok(Plan::already(())) };
-            current.apply_to(&mut node);
-            nodes::update(view, &session.me, &node)
+            let Some(mut own) = view.get(&key)?.map(|found| found.value) else {
+                return Ok(Plan::already(()));
+            };
+            current.apply_to(&mut own);
+            nodes::update(view, &session.me, &own)
         };
-        if let Err(rejection) = session.commit(&*node_state.kv, &Scope::default().and_key(&key), record).await
-        {
+        if let Err(rejection) = session.commit(&*node.kv, &Scope::default().and_key(&key), record).await {
             tracing::debug!(%rejection, "failed to record the results of the self-tests");
         }
         if findings.changed().await.is_err() {

@@ -38,7 +38,7 @@ pub(crate) struct Findings {
 }
 
 impl Findings {
-    /// The other faults stay, because a dispatcher shares its registration with the node that it hosts.
+    /// The other faults stay, because a dispatcher shares its registration with the node that it embeds.
     pub(crate) fn apply_to(&self, node: &mut Node) {
         node.java.clone_from(&self.java);
         for (fault, text) in &self.faults {

@@ -145,7 +145,7 @@ impl WorkDir {
     pub(crate) fn kill_all_but(&self, spared: &[String]) -> Result<(), NodeError> {
         if let Err(obstacle) = kill_attempts(&self.path, Vec::new(), spared)? {
             // A failed start would end the reattached jobs, and fence nothing: the lease expires either way. Before this
-            // host releases or restarts the process's own job, it waits for that process again.
+            // node releases or restarts the process's own job, it waits for that process again.
             tracing::warn!(%obstacle, "starting beside a process that could not be ended");
         }
         remove_stale_pipes(&self.path);

@@ -134,8 +134,8 @@ async fn a_node_reports_that_its_disk_is_full() {
     let node = cluster.node_with(options).await;
     let problem = cluster
         .until("the report", records::Scope::nodes(), |view| {
-            let servers = records::nodes::live_nodes(view).ok()?;
-            let (_, record) = servers.first()?;
+            let nodes = records::nodes::live_nodes(view).ok()?;
+            let (_, record) = nodes.first()?;
             record.disk_problem().map(ToOwned::to_owned)
         })
         .await;

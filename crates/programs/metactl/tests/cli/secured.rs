@@ -56,15 +56,15 @@ async fn commands_work_with_certificates_and_tokens_on_a_secured_cluster() {
     let replica = Replica::start(options, None, &Shutdown::new()).await.unwrap();
     replica.ready().await;
     let store = replica.client_addr().to_string();
-    // Returns the store client and the host config of a process.
-    let client_and_host = |name: &str, role| {
+    // Returns the store client and the config of a process.
+    let client_and_config = |name: &str, role| {
         let cert = pki.issue(name, Some(role));
         let kv = EtcdKv::connect_with(
             [format!("https://{store}")],
             Default::default(),
             pki.connector(Some(&cert)),
         );
-        let host = NodeConfig {
+        let config = NodeConfig {
             security: security(&pki, &cert),
             work_dir: user.path(name),
             listen_node: Some(any_port),
@@ -74,7 +74,7 @@ async fn commands_work_with_certificates_and_tokens_on_a_secured_cluster() {
             sandbox: SandboxConfig { mode: "off".into(), ..SandboxConfig::default() },
             ..NodeConfig::default()
         };
-        (Arc::new(kv.unwrap()) as Arc<dyn Kv>, host)
+        (Arc::new(kv.unwrap()) as Arc<dyn Kv>, config)
     };
     let options = DispatcherOptions {
         node_name: "d1".into(),
@@ -84,10 +84,10 @@ async fn commands_work_with_certificates_and_tokens_on_a_secured_cluster() {
         single_enable: true,
         ..DispatcherOptions::default()
     };
-    let (kv, host) = client_and_host("d1", Role::Dispatcher);
-    let dispatcher = hosting::start(kv, options, host, None, shutdown.clone()).await.unwrap();
-    let (kv, host) = client_and_host("n1", Role::Node);
-    let options = NodeOptions { name: "n1".into(), slots: 1, host, ..NodeOptions::default() };
+    let (kv, config) = client_and_config("d1", Role::Dispatcher);
+    let dispatcher = hosting::start(kv, options, config, None, shutdown.clone()).await.unwrap();
+    let (kv, config) = client_and_config("n1", Role::Node);
+    let options = NodeOptions { name: "n1".into(), slots: 1, config, ..NodeOptions::default() };
     let node = Node::start(kv, options, shutdown.clone()).await.unwrap();
     // A process has a session once it has registered in the store.
     for mut session in [dispatcher.session.clone(), node.session()] {

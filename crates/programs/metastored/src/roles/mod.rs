@@ -119,13 +119,13 @@ fn store(config: &StoreConfig, security: &Security, call_timeout: Duration) -> a
 fn boot_with_jobs<C: Config + Clone + AsRef<LogConfig>>(
     args: &BootArgs,
     check: impl FnOnce(&C) -> anyhow::Result<()>,
-    host: fn(&mut C) -> &mut ::jobmaster::NodeConfig,
+    node: fn(&mut C) -> &mut ::jobmaster::NodeConfig,
 ) -> anyhow::Result<Option<C>> {
     let expanded = |file: &Path| expand_path(text::unquote(file.to_str().filter(|_| !file.exists())?)).ok();
     let file = args.config.clone().map(|file| expanded(&file).unwrap_or(file));
     let hiding = |config: &C| {
         let mut copy = config.clone();
-        host(&mut copy).hide_from_jobs(file.as_deref(), config);
+        node(&mut copy).hide_from_jobs(file.as_deref(), config);
         copy
     };
     Ok(server_runtime::boot::start(args, |config| check(&hiding(config)))?.as_ref().map(hiding))
@@ -174,8 +174,8 @@ fn adopt_orphans() {
 }
 
 /// How long a process that hosts jobs may take to stop.
-fn grace_with_jobs(host: &NodeConfig) -> Duration {
-    host.stop_grace().max(GRACE)
+fn grace_with_jobs(node: &NodeConfig) -> Duration {
+    node.stop_grace().max(GRACE)
 }
 
 #[cfg(test)]

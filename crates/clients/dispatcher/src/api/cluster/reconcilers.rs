@@ -74,7 +74,7 @@ fn respond_with(mut all: Reconcilers, is_limited: bool) -> Response {
     respond::ok(&all)
 }
 
-/// Lists the ports to query for a process. A dispatcher that hosts JobMasters has one port for each role.
+/// Lists the ports to query for a process. A dispatcher that embeds a node has one port for each role.
 fn targets_of(app: &AppState, key: &NodeKey, node: &Node) -> Vec<Target> {
     let mut asked = Vec::new();
     if node.is_dispatcher() {

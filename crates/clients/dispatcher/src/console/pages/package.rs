@@ -23,20 +23,20 @@ pub(in crate::console) async fn show(
     let id = PackageId::new(&name, &version)?;
     let view = context.app.packages_and_nodes(Freshness::Linearizable).await?;
     let missing = || Rejection::not_found(format!("there is no package {id}; it may have been removed"));
-    let package_record = view.get(&PackageKey::new(&id))?.ok_or_else(missing)?.value;
+    let record = view.get(&PackageKey::new(&id))?.ok_or_else(missing)?.value;
     let (package, refs) = (package_status(&view, &id)?, refs(&view, &id)?);
-    let files = files(&context, &package_record).await?;
+    let files = files(&context, &record).await?;
     let content = html! {
         header.page-head {
             div {
                 div.title { h1 { (id) } (badge(package.status)) }
                 p.muted {
-                    (count(usize::try_from(package_record.files).unwrap_or(usize::MAX), "file")) " · " (bytes(package_record.bytes))
-                    " · created " (ago(package_record.created_at_ms, context.now_ms))
-                    @if let Some(user) = package_record.created_by() { " by " (user) } @if let Some(team) = package_record.team() { " for team " (team) }
+                    (count(usize::try_from(record.files).unwrap_or(usize::MAX), "file")) " · " (bytes(record.bytes))
+                    " · created " (ago(record.created_at_ms, context.now_ms))
+                    @if let Some(user) = record.created_by() { " by " (user) } @if let Some(team) = record.team() { " for team " (team) }
                 }
             }
-            @if context.may_change(package_record.owned_by()) { (actions(&context, &id, &package_record, &refs)) }
+            @if context.may_change(record.owned_by()) { (actions(&context, &id, &record, &refs)) }
         }
         (problem(&package))
         (card("copies", "Copies", package_parts::copies(&package), copies(&context, &package)))

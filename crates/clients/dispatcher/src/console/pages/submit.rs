@@ -184,11 +184,11 @@ fn jar_fields(
 /// Renders the list of packages that a form suggests, newest first.
 pub(super) fn package_names(view: &View) -> Result<Markup, Rejection> {
     let mut packages = view.all::<PackageKey>()?;
-    packages.retain(|(_, package_record)| {
-        package_record.state == PackageState::Ready
-            && matches!(package_record.origin, PackageOrigin::Icp | PackageOrigin::Register)
+    packages.retain(|(_, package)| {
+        package.state == PackageState::Ready
+            && matches!(package.origin, PackageOrigin::Icp | PackageOrigin::Register)
     });
-    packages.sort_by_key(|(_, package_record)| Reverse(package_record.created_at_ms));
+    packages.sort_by_key(|(_, package)| Reverse(package.created_at_ms));
     packages.truncate(MAX_CHOICES);
     Ok(html! {
         datalist #package-names { @for (key, package) in packages { option value=(key.package) data-team=[package.team()] {} } }

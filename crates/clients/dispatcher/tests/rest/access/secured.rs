@@ -121,23 +121,23 @@ impl SecuredCluster {
         options.restart.engine = "flink".into();
         options.secrets_key_file = key_file(self.directory.path());
         change(&mut options);
-        let mut host = NodeConfig {
+        let mut config = NodeConfig {
             work_dir: directory.join("work"),
             listen_node: Some(([127, 0, 0, 1], 0).into()),
             java: "/no/such/java".into(),
             flink_rest: vec![format!("http://{}", self.flink)],
             ..NodeConfig::default()
         };
-        host.sandbox.mode = "off".into();
+        config.sandbox.mode = "off".into();
         let certificate = self.pki.issue(&name, Some(Role::Dispatcher));
-        let security = &mut host.security;
+        let security = &mut config.security;
         security.cert_file = certificate.cert;
         security.key_file = certificate.key;
         security.ca_file = self.pki.ca_file();
         security.enable = true;
         security.crl_file = self.pki.crl_file();
         let kv = self.roles.restrict(Caller::Dispatcher, kv);
-        let dispatcher = hosting::start(kv, options, host, None, self.shutdown.clone()).await.unwrap();
+        let dispatcher = hosting::start(kv, options, config, None, self.shutdown.clone()).await.unwrap();
         let mut session = dispatcher.session.clone();
         tokio::time::timeout(WAIT_TIMEOUT, session.wait_for(Option::is_some)).await.unwrap().unwrap();
         self.dispatchers.push(dispatcher);

@@ -46,11 +46,11 @@ async fn configured_and_advertised_names_are_allowed() {
         allowed_hosts: vec!["tunnel.example".into()],
         ..SecurityOptions::default()
     };
-    let (mut options, mut host) = cluster.config("d1", security);
+    let (mut options, mut config) = cluster.config("d1", security);
     options.advertise_rest = "http://proxy.example/metastore".into();
     options.public_url = "https://public.example".into();
-    host.advertise_node = "n1.example".into();
-    let [rest, node] = ports(&cluster.start((options, host)).await);
+    config.advertise_node = "n1.example".into();
+    let [rest, node] = ports(&cluster.start((options, config)).await);
     let get = |port, path: &str| client.get(format!("http://{port}{path}"));
     for (port, host) in [
         (rest, "proxy.example"),

@@ -34,9 +34,9 @@ async fn deploy(cluster: &TlsCluster, client: &reqwest::Client, base: &str, node
 
 /// Starts a dispatcher that hosts no node.
 async fn dispatcher_without_node(cluster: &TlsCluster, name: &str, security: SecurityOptions) -> Dispatcher {
-    let (mut options, host) = cluster.config(name, security);
+    let (mut options, config) = cluster.config(name, security);
     disable_node(&mut options);
-    cluster.start((options, host)).await
+    cluster.start((options, config)).await
 }
 
 #[tokio::test]

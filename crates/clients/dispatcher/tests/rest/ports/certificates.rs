@@ -170,27 +170,27 @@ fn invalid_tls_settings_fail_at_startup_with_a_one_line_error() {
     let (good, other) = (cluster.secured("d1", Role::Dispatcher), cluster.secured("n1", Role::Node));
     let expired = cluster.encrypted(cluster.pki.issue_expired("old", Some(Role::Dispatcher)));
     let check = |change: Change<'_>| {
-        let (mut options, mut host) = cluster.config("d1", good.clone());
-        change(&mut options, &mut host);
-        hosting::check(&options, &host).map_err(|error| error.to_string())
+        let (mut options, mut config) = cluster.config("d1", good.clone());
+        change(&mut options, &mut config);
+        hosting::check(&options, &config).map_err(|error| error.to_string())
     };
     let cases: [(Change<'_>, &str); 10] = [
-        (&|_, host| host.security.key_file = other.key_file.clone(), "does not match"),
-        (&|_, host| host.security.ca_file = "/no/such/ca".into(), "tls.ca-file \"/no/such/ca\""),
-        (&|_, host| host.security = expired.clone(), "expired on"),
-        (&|_, host| host.security = other.clone(), "has the role node"),
+        (&|_, config| config.security.key_file = other.key_file.clone(), "does not match"),
+        (&|_, config| config.security.ca_file = "/no/such/ca".into(), "tls.ca-file \"/no/such/ca\""),
+        (&|_, config| config.security = expired.clone(), "expired on"),
+        (&|_, config| config.security = other.clone(), "has the role node"),
         (&|options, _| options.advertise_rest = "d1.example:1".into(), "not for \"d1.example\""),
-        (&|_, host| host.advertise_node = "n1.example".into(), "not for \"n1.example\""),
+        (&|_, config| config.advertise_node = "n1.example".into(), "not for \"n1.example\""),
         (
             &|options, _| options.advertise_rest = "http://localhost:1".into(),
             "advertise.rest: security.enable",
         ),
         (&|options, _| options.listen_rest = ([0, 0, 0, 0], 1).into(), "advertise.rest: must be set"),
-        (&|_, host| host.listen_node = Some(([0, 0, 0, 0], 1).into()), "advertise.node: must be set"),
+        (&|_, config| config.listen_node = Some(([0, 0, 0, 0], 1).into()), "advertise.node: must be set"),
         (
-            &|options, host| {
+            &|options, config| {
                 options.listen_rest = ([0, 0, 0, 0], 1).into();
-                host.security.enable = false;
+                config.security.enable = false;
             },
             "security.insecure",
         ),
@@ -200,16 +200,16 @@ fn invalid_tls_settings_fail_at_startup_with_a_one_line_error() {
         assert!(error.contains(expected) && error.lines().count() == 1, "{expected}: {error}");
     }
     // These similar settings are valid.
-    check(&|options, host| {
+    check(&|options, config| {
         options.advertise_rest = "d1.example:1".into();
-        host.security.enable = false;
+        config.security.enable = false;
     })
     .unwrap();
-    check(&|options, host| {
+    check(&|options, config| {
         options.listen_rest = ([0, 0, 0, 0], 1).into();
         options.advertise_rest = "localhost:1".into();
-        host.listen_node = Some(([0, 0, 0, 0], 2).into());
-        host.advertise_node = "localhost".into();
+        config.listen_node = Some(([0, 0, 0, 0], 2).into());
+        config.advertise_node = "localhost".into();
     })
     .unwrap();
 }

@@ -26,7 +26,7 @@ fn tls_options(pki: &TestPki, cert: Option<TestCert>) -> FlinkTlsOptions {
     FlinkTlsOptions { ca_file: pki.ca_file(), cert_file, key_file }
 }
 
-fn host(url: &str, flink_tls: FlinkTlsOptions) -> NodeConfig {
+fn node_config(url: &str, flink_tls: FlinkTlsOptions) -> NodeConfig {
     NodeConfig { flink_rest: vec![url.to_owned()], flink_tls, ..NodeConfig::default() }
 }
 
@@ -43,10 +43,10 @@ async fn the_proxy_presents_the_flink_client_certificate_and_never_the_dispatche
         ("d2", tls_options(pki, None), 200, "anonymous"),
         ("d3", FlinkTlsOptions::default(), 503, "not signed by a trusted CA"),
     ] {
-        let (mut options, secured_host) = cluster.config(name, cluster.secured(name, Role::Dispatcher));
+        let (mut options, secured) = cluster.config(name, cluster.secured(name, Role::Dispatcher));
         disable_node(&mut options);
-        let host = NodeConfig { security: secured_host.security, ..host(&url, flink_tls) };
-        let address = cluster.start((options, host)).await.rest_address;
+        let config = NodeConfig { security: secured.security, ..node_config(&url, flink_tls) };
+        let address = cluster.start((options, config)).await.rest_address;
         // The dispatcher proxies this route to Flink.
         let request = || client.get(format!("https://{address}/jobs/metrics"));
         assert_response(send(request()).await, status, expected);
@@ -66,11 +66,11 @@ async fn a_redirect_is_followed_with_the_certificate_only_to_configured_addresse
     let target = format!("{other}/config");
     let app = Router::new().route("/config", get(move || async move { Redirect::temporary(&target) }));
     let url = cluster.mock(server, ClientAuth::Required, app).await;
-    let mut host = host(&url, tls_options(pki, Some(pki.issue("flink-client", None))));
-    let error = host.flink_cluster().unwrap().unwrap().get("/config").await.unwrap_err().to_string();
+    let mut config = node_config(&url, tls_options(pki, Some(pki.issue("flink-client", None))));
+    let error = config.flink_cluster().unwrap().unwrap().get("/config").await.unwrap_err().to_string();
     assert!(error.contains("not a configured https address"), "{error}");
-    host.flink_rest.push(other);
-    assert_eq!(host.flink_cluster().unwrap().unwrap().get("/config").await.unwrap(), "flink-client");
+    config.flink_rest.push(other);
+    assert_eq!(config.flink_cluster().unwrap().unwrap().get("/config").await.unwrap(), "flink-client");
     cluster.stop().await;
 }
 
@@ -83,11 +83,11 @@ fn invalid_flink_tls_settings_are_rejected() {
         ("https://flink", no_key, "engine.flink.tls.key-file must be set"),
         ("https://flink", tls_options(&pki, Some(pki.issue("n1", Some(Role::Node)))), "has the role node"),
     ] {
-        let error = host(url, flink_tls).flink_cluster().unwrap_err().to_string();
+        let error = node_config(url, flink_tls).flink_cluster().unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
     }
     // The key for Flink must not be the process's own key.
-    let mut shared = host("https://flink", tls_options(&pki, Some(pki.issue("own", None))));
+    let mut shared = node_config("https://flink", tls_options(&pki, Some(pki.issue("own", None))));
     shared.security.key_file = shared.flink_tls.key_file.clone();
     assert!(shared.flink_cluster().unwrap_err().to_string().contains("is also tls.key-file"));
 }

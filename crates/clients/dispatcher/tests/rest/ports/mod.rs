@@ -62,7 +62,7 @@ impl TlsCluster {
             web_tmpdir: self.dir.path().join(format!("{name}-spool")),
             ..DispatcherOptions::default()
         };
-        let mut host = NodeConfig {
+        let mut config = NodeConfig {
             work_dir: self.dir.path().join(name),
             listen_node: Some(any_port),
             java: "/no/such/java".into(),
@@ -71,8 +71,8 @@ impl TlsCluster {
             ..NodeConfig::default()
         };
         // Probing the sandbox needs the job guard, which this binary lacks. No test here runs a job.
-        host.sandbox.mode = "off".into();
-        (options, host)
+        config.sandbox.mode = "off".into();
+        (options, config)
     }
 
     /// Starts a dispatcher that also has a node port.
@@ -80,16 +80,16 @@ impl TlsCluster {
         self.start(self.config(name, security)).await
     }
 
-    async fn start(&self, (options, host): (DispatcherOptions, NodeConfig)) -> Dispatcher {
-        let started = hosting::start(Arc::new(self.kv.clone()), options, host, None, self.shutdown.clone());
+    async fn start(&self, (options, config): (DispatcherOptions, NodeConfig)) -> Dispatcher {
+        let started = hosting::start(Arc::new(self.kv.clone()), options, config, None, self.shutdown.clone());
         let dispatcher = started.await.unwrap();
         until_registered(dispatcher.session.clone()).await;
         dispatcher
     }
 
     async fn node(&self, name: &str, security: SecurityOptions) -> Node {
-        let (_, host) = self.config(name, security);
-        let options = NodeOptions { name: name.into(), host, ..Default::default() };
+        let (_, config) = self.config(name, security);
+        let options = NodeOptions { name: name.into(), config, ..Default::default() };
         let node = Node::start(Arc::new(self.kv.clone()), options, self.shutdown.clone()).await.unwrap();
         until_registered(node.session()).await;
         node

@@ -92,8 +92,8 @@ impl Cluster {
 
     /// Like [`Self::add_dispatcher_with_flink`], for a dispatcher that accesses the store through `kv`.
     pub(crate) async fn add_flink_proxy(&mut self, kv: Arc<dyn Kv>, address: String) {
-        let host = NodeConfig { flink_rest: vec![address], ..NodeConfig::default() };
-        self.add(kv, |options| options.restart.engine = "flink".into(), host).await;
+        let config = NodeConfig { flink_rest: vec![address], ..NodeConfig::default() };
+        self.add(kv, |options| options.restart.engine = "flink".into(), config).await;
     }
 
     /// Adds a dispatcher whose options `change` has modified.
@@ -105,7 +105,12 @@ impl Cluster {
         self.add(kv, change, NodeConfig::default()).await;
     }
 
-    async fn add(&mut self, kv: Arc<dyn Kv>, change: impl FnOnce(&mut DispatcherOptions), host: NodeConfig) {
+    async fn add(
+        &mut self,
+        kv: Arc<dyn Kv>,
+        change: impl FnOnce(&mut DispatcherOptions),
+        config: NodeConfig,
+    ) {
         let number = self.dispatchers.len() + 1;
         let mut options = DispatcherOptions {
             node_name: format!("d{number}"),
@@ -117,7 +122,7 @@ impl Cluster {
         disable_node(&mut options);
         change(&mut options);
         let kv = self.restrict(kv);
-        let dispatcher = hosting::start(kv, options, host, None, self.shutdown.clone()).await.unwrap();
+        let dispatcher = hosting::start(kv, options, config, None, self.shutdown.clone()).await.unwrap();
         let mut session = dispatcher.session.clone();
         tokio::time::timeout(WAIT_TIMEOUT, session.wait_for(Option::is_some)).await.unwrap().unwrap();
         self.dispatchers.push(dispatcher);
@@ -146,16 +151,16 @@ impl Cluster {
         for jar in ["flink-dist-2.3.0.jar", "metastore-flink-ha-2.3.jar"] {
             std::fs::write(flink_home.join("lib").join(jar), "").unwrap();
         }
-        let host =
+        let config =
             NodeConfig { flink_home, flink_state_dir: state.display().to_string(), ..NodeConfig::default() };
-        self.add_hosting_dispatcher_in(directory, name, host, |_| {}).await
+        self.add_hosting_dispatcher_in(directory, name, config, |_| {}).await
     }
 
     async fn add_hosting_dispatcher_in(
         &mut self,
         directory: tempfile::TempDir,
         name: &str,
-        host: NodeConfig,
+        config: NodeConfig,
         change: impl FnOnce(&mut DispatcherOptions),
     ) -> tempfile::TempDir {
         let mut options = DispatcherOptions {
@@ -168,16 +173,16 @@ impl Cluster {
             ..DispatcherOptions::default()
         };
         change(&mut options);
-        let host = NodeConfig {
+        let config = NodeConfig {
             work_dir: directory.path().join("work"),
             listen_node: Some(testkit::own_port()),
             java: "/no/such/java".into(),
-            ..host
+            ..config
         };
         assert!(!options.single_enable, "a dispatcher must run a node by default");
         let kv = Arc::new(self.kv.clone());
         let kv = self.restrict(kv);
-        let dispatcher = hosting::start(kv, options, host, None, self.shutdown.clone()).await.unwrap();
+        let dispatcher = hosting::start(kv, options, config, None, self.shutdown.clone()).await.unwrap();
         let mut session = dispatcher.session.clone();
         tokio::time::timeout(WAIT_TIMEOUT, session.wait_for(Option::is_some)).await.unwrap().unwrap();
         self.dispatchers.push(dispatcher);

@@ -51,15 +51,10 @@ pub(super) async fn read(
     blocking(move || respond(&node, &job, attempt, &query)).await
 }
 
-fn respond(
-    node_state: &NodeState,
-    job: &JobId,
-    attempt: u32,
-    query: &FilesQuery,
-) -> Result<Response, ApiError> {
-    let dir = AttemptDir::at(node_state.jobs_dir.join(job.as_str()).join(attempt.to_string()));
+fn respond(node: &NodeState, job: &JobId, attempt: u32, query: &FilesQuery) -> Result<Response, ApiError> {
+    let dir = AttemptDir::at(node.jobs_dir.join(job.as_str()).join(attempt.to_string()));
     if !dir.path().exists() {
-        return Err(not_found(why_missing(node_state, job, attempt, "working directory")));
+        return Err(not_found(why_missing(node, job, attempt, "working directory")));
     }
     if !dir.read_spec().is_ok_and(|spec| spec.epoch >= query.created) {
         let text =
@@ -75,8 +70,9 @@ fn respond(
     }
     let limit = query.limit.unwrap_or(usize::MAX).clamp(1, WorkFiles::MAX_ENTRIES);
     let page = tree.list(&query.path, query.cursor, limit).map_err(failed)?;
-    let (node, next) = (node_state.options.name.clone(), page.next.map(|position| position.to_string()));
-    Ok(Json(WorkFiles { attempt, node, entries: page.entries, next, trimmed }).into_response())
+    let next = page.next.map(|position| position.to_string());
+    Ok(Json(WorkFiles { attempt, node: node.options.name.clone(), entries: page.entries, next, trimmed })
+        .into_response())
 }
 
 /// Streams the first `size` bytes. It ends with an error if the job truncates the file meanwhile.

@@ -71,11 +71,11 @@ impl<'a> SnapshotTracker<'a> {
 
     /// Returns `None` on a session cluster, whose directories the node does not know.
     fn private_dirs(&self) -> Option<PrivateDirs> {
-        let node_state = &self.owner.node;
+        let node = &self.owner.node;
         self.dir
             .as_ref()
-            .and(node_state.applications.as_deref())
-            .map(|node| PrivateDirs::of(&node_state.options, node))
+            .and(node.applications.as_deref())
+            .map(|support| PrivateDirs::of(&node.options, support))
     }
 
     /// Runs while the cluster has the job.

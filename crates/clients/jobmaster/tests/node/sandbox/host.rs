@@ -226,8 +226,8 @@ impl Host {
 
     /// Returns the warning in the record of node `a`.
     pub(crate) async fn warning(&self) -> Option<String> {
-        let servers = records::nodes::live_nodes(&self.cluster.view(Scope::nodes()).await).unwrap();
-        let (_, record) = &servers[0];
+        let nodes = records::nodes::live_nodes(&self.cluster.view(Scope::nodes()).await).unwrap();
+        let (_, record) = &nodes[0];
         record.extra.get("isolation_warning").map(|text| text.as_str().unwrap().to_owned())
     }
 }

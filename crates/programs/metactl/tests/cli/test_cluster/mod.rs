@@ -90,7 +90,7 @@ impl TestCluster {
         };
         let kv = connect_as(&admin);
         let dispatcher_kv = connect_as(&dispatcher_cert);
-        let host = NodeConfig { security: security(&pki, &dispatcher_cert), ..NodeConfig::default() };
+        let config = NodeConfig { security: security(&pki, &dispatcher_cert), ..NodeConfig::default() };
         let shutdown = Shutdown::new();
         let mut options = DispatcherOptions {
             node_name: "d1".into(),
@@ -103,7 +103,8 @@ impl TestCluster {
             ..DispatcherOptions::default()
         };
         change(&mut options);
-        let dispatcher = hosting::start(dispatcher_kv, options, host, None, shutdown.clone()).await.unwrap();
+        let dispatcher =
+            hosting::start(dispatcher_kv, options, config, None, shutdown.clone()).await.unwrap();
         // The dispatcher has a session once it has registered in the store.
         let mut session = dispatcher.session.clone();
         tokio::time::timeout(TIMEOUT, session.wait_for(Option::is_some)).await.unwrap().unwrap();
@@ -118,7 +119,7 @@ impl TestCluster {
     /// Issues a node's certificate. Returns its options, and a function that connects it in the current runtime.
     pub(crate) fn node_setup(&self, name: &str) -> (NodeOptions, impl FnOnce() -> Arc<dyn Kv> + use<>) {
         let cert = self.pki.issue(name, Some(Role::Node));
-        let host = NodeConfig {
+        let config = NodeConfig {
             security: security(&self.pki, &cert),
             work_dir: self.dir.path().join(name),
             listen_node: Some(ANY_PORT),
@@ -127,7 +128,7 @@ impl TestCluster {
             sandbox: SandboxConfig { mode: "off".into(), ..SandboxConfig::default() },
             ..NodeConfig::default()
         };
-        let options = NodeOptions { name: name.into(), slots: 1, host, ..NodeOptions::default() };
+        let options = NodeOptions { name: name.into(), slots: 1, config, ..NodeOptions::default() };
         (options, connector(&self.pki, &cert, &self.replica))
     }
 

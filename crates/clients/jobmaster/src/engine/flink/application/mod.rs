@@ -301,7 +301,7 @@ impl Start<'_> {
     /// directories that a sandbox must make writable.
     fn write_configuration(
         &self,
-        node: &ApplicationSupport,
+        support: &ApplicationSupport,
         member: &Member,
         original: &Path,
         own_home: &OwnHome,
@@ -309,19 +309,20 @@ impl Start<'_> {
     ) -> Result<(PathBuf, Grants), LaunchError> {
         let private = self.dir.path().join(PRIVATE_CONFIGURATION);
         let mut stated = [self.settings(), self.secret_settings()?].concat();
-        if let Some(directory) = PrivateDirs::of(self.options, node).other_savepoint_dir(self.id, self.job) {
+        if let Some(directory) = PrivateDirs::of(self.options, support).other_savepoint_dir(self.id, self.job)
+        {
             stated.push((settings::SAVEPOINT_DIR.into(), directory));
         }
         let installation = conf::read(original).map_err(|reason| self.cannot_start(reason))?;
-        let mut all = settings::merged(node, member, self.job, stated, &installation);
-        if let Some(ports) = &node.ports {
-            all.extend(ports.assign(node.bind).map_err(|reason| self.cannot_start(reason))?);
+        let mut all = settings::merged(support, member, self.job, stated, &installation);
+        if let Some(ports) = &support.ports {
+            all.extend(ports.assign(support.bind).map_err(|reason| self.cannot_start(reason))?);
         }
         // Nothing deletes a killed process's files from the host's /tmp.
         let tmp = self.tmp_dir();
         all.entry("web.tmpdir".into()).or_insert_with(|| tmp.join(FLINK_TMP_DIR).display().to_string());
         let failed = |error| self.cannot_start(format_args!("failed to prepare the local state: {error}"));
-        let state = member.task_manager.map(|_| LocalState::open(&node.work_dir, self.id, self.job));
+        let state = member.task_manager.map(|_| LocalState::open(&support.work_dir, self.id, self.job));
         let state = state.transpose().map_err(failed)?;
         let name = format!("metastore-{}-{}-{:016x}", self.id, self.attempt, rand::random::<u64>());
         let process = Process {
@@ -346,8 +347,8 @@ impl Start<'_> {
         all.extend(script::report_settings(self.job, self.dir));
         let main_class = member.task_manager.is_none().then(|| main_report::wrapped_class(self.job));
         all.extend(main_report::settings(main_class.flatten(), self.dir));
-        all.extend(graph::settings(self.job, self.dir, &node.installations.state_dir));
-        all.extend(self.private_dir_settings(node)?);
+        all.extend(graph::settings(self.job, self.dir, &support.installations.state_dir));
+        all.extend(self.private_dir_settings(support)?);
         let is_chosen = all.contains_key(attached::KEY) || installation.contains_key(attached::KEY);
         if !is_chosen && self.job.role() != JobRole::TaskManager && self.needs_job_result(own_home)? {
             all.insert(attached::KEY.into(), "true".into());
@@ -360,7 +361,7 @@ impl Start<'_> {
         let outage_ms = self.options.config.outage_timeout.as_millis();
         all.insert("high-availability.metastore.outage-timeout".into(), format!("{outage_ms} ms"));
         let (own, files) =
-            settings::security(node, credential(self.job, self.secrets), &self.dir.launch_dir())
+            settings::security(support, credential(self.job, self.secrets), &self.dir.launch_dir())
                 .map_err(|it| self.cannot_start(it))?;
         all.extend(own);
         let all = Vec::from_iter(all);
@@ -390,12 +391,12 @@ impl Start<'_> {
     }
 
     /// Keeps the new job of a stateful deployment from writing its state to a private directory.
-    fn private_dir_settings(&self, node: &ApplicationSupport) -> Result<Vec<conf::Setting>, LaunchError> {
+    fn private_dir_settings(&self, support: &ApplicationSupport) -> Result<Vec<conf::Setting>, LaunchError> {
         let policy = self.job.state_policy();
         if !policy.is_stateful || self.job.is_created() {
             return Ok(Vec::new());
         }
-        let dirs = PrivateDirs::of(self.options, node);
+        let dirs = PrivateDirs::of(self.options, support);
         // A job that continues after a failure must start in any case. Each of its savepoints is checked too.
         let may_reject = self.job.role().holds_job_back() || self.job.spec.savepoint_path.is_none();
         if may_reject

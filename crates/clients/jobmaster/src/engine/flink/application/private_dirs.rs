@@ -22,14 +22,14 @@ pub(crate) struct PrivateDirs {
 }
 
 impl PrivateDirs {
-    pub(crate) fn of(options: &NodeOptions, node: &ApplicationSupport) -> Self {
-        let mut private = vec![node.work_dir.join("jobs")];
+    pub(crate) fn of(options: &NodeOptions, support: &ApplicationSupport) -> Self {
+        let mut private = vec![support.work_dir.join("jobs")];
         if options.sandbox.level.as_ref().is_some_and(|level| level.has_own_root) {
             private.extend(OF_SANDBOX.map(PathBuf::from));
         }
         let mut shared = Vec::from_iter(options.config.sandbox.write_paths.iter().map(PathBuf::from));
-        shared.extend(node.installations.local_state_dir().map(PathBuf::from));
-        Self { private, shared, state_dir: node.installations.state_dir.clone() }
+        shared.extend(support.installations.local_state_dir().map(PathBuf::from));
+        Self { private, shared, state_dir: support.installations.state_dir.clone() }
     }
 
     /// True if Flink would write to a private directory at this path or URL.

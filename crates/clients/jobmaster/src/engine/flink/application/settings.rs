@@ -67,14 +67,14 @@ const FIXED: [(&str, &str); 13] = [
 
 /// Returns the settings besides those of [`security`].
 pub(super) fn merged(
-    node: &ApplicationSupport,
+    support: &ApplicationSupport,
     member: &Member,
     job: &Job,
     stated: Vec<Setting>,
     installation: &BTreeMap<String, String>,
 ) -> BTreeMap<String, String> {
     let (state, mut all) =
-        (format!("{}/{}", node.installations.state_dir, member.directory), BTreeMap::from_iter(stated));
+        (format!("{}/{}", support.installations.state_dir, member.directory), BTreeMap::from_iter(stated));
     // The current key would hide a deprecated one that the run sets.
     for (key, deprecated, name) in [
         ("execution.checkpointing.dir", "state.checkpoints.dir", "checkpoints"),
@@ -105,16 +105,16 @@ pub(super) fn merged(
         ("rest.address", "rest.bind-address"),
         ("taskmanager.host", "taskmanager.bind-host"),
     ] {
-        set(address, &node.host);
-        set(bind, &node.bind);
+        set(address, &support.host);
+        set(bind, &support.bind);
     }
     // Before 2.2, Flink uploads the job's JAR to its own blob server at `localhost`.
-    if ["1.19", "1.20", "2.0", "2.1"].contains(&member.version.as_str()) && !node.bind.is_loopback() {
-        set("jobmanager.bind-host", &if node.bind.is_ipv4() { "0.0.0.0" } else { "::" });
+    if ["1.19", "1.20", "2.0", "2.1"].contains(&member.version.as_str()) && !support.bind.is_loopback() {
+        set("jobmanager.bind-host", &if support.bind.is_ipv4() { "0.0.0.0" } else { "::" });
     }
     set("high-availability.cluster-id", &member.application);
     set("high-availability.storageDir", &format!("{state}/ha"));
-    set(&format!("{PLUGIN}endpoints"), &node.endpoints.join(","));
+    set(&format!("{PLUGIN}endpoints"), &support.endpoints.join(","));
     match member.task_manager {
         // Flink replaces the registration of a dead TaskManager as soon as another one has its id.
         Some(number) => set("taskmanager.resource-id", &format!("taskmanager-{number}")),
@@ -182,7 +182,7 @@ type File = (PathBuf, Vec<u8>);
 
 /// Returns the settings for the store and for Flink's own ports, and the files in `directory` that they name.
 pub(super) fn security(
-    node: &ApplicationSupport,
+    support: &ApplicationSupport,
     credential: Option<ApplicationCredential>,
     directory: &Path,
 ) -> Result<(Vec<Setting>, Vec<File>), String> {
@@ -192,14 +192,14 @@ pub(super) fn security(
         directory.join(name).display().to_string()
     };
     let read = |path: &PathBuf| std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()));
-    let ca = node.ca_file.as_ref().map(read).transpose()?.map(|content| file(store_ca::COPY, content));
+    let ca = support.ca_file.as_ref().map(read).transpose()?.map(|content| file(store_ca::COPY, content));
     settings.push((format!("{PLUGIN}tls.ca-file"), ca.unwrap_or_default()));
     for port in ["internal", "rest"] {
         settings.push((format!("security.ssl.{port}.enabled"), credential.is_some().to_string()));
     }
     let Some(credential) = credential else { return Ok((settings, files)) };
     settings.push((format!("{PLUGIN}token-file"), file("store-token", credential.token().into())));
-    let tls = credential.issue("flink", Some(&node.host)).map_err(|error| error.to_string())?;
+    let tls = credential.issue("flink", Some(&support.host)).map_err(|error| error.to_string())?;
     for (kind, content) in [("keystore", tls.java_key_store()), ("truststore", tls.java_trust_store())] {
         let path = file(&format!("{kind}.jks"), content.unwrap_or_default());
         for port in ["internal", "rest"] {

@@ -45,19 +45,19 @@ pub(super) fn jvm_options(archive: &Path) -> [String; 3] {
 }
 
 /// Makes the archives that are missing, for as long as the node runs.
-pub(crate) async fn keep_archives(options: NodeOptions, node: Arc<ApplicationSupport>) {
+pub(crate) async fn keep_archives(options: NodeOptions, support: Arc<ApplicationSupport>) {
     let mut tried: HashMap<PathBuf, Instant> = HashMap::new();
     if !options.config.flink_direct_start {
         return;
     }
     loop {
         tried.retain(|_, at| at.elapsed() < RETRY_AFTER);
-        for line in node.installations.homes.keys() {
-            let Ok(cache) = Cache::of(&options, &node, line).await else { continue };
+        for line in support.installations.homes.keys() {
+            let Ok(cache) = Cache::of(&options, &support, line).await else { continue };
             if cache.archive().exists() || tried.contains_key(&cache.dir) {
                 continue;
             }
-            match make(&options, &node, &cache).await {
+            match make(&options, &support, &cache).await {
                 Ok(()) => tracing::info!(flink = line, "made a class data archive"),
                 Err(reason) => {
                     tracing::info!(
@@ -73,15 +73,15 @@ pub(crate) async fn keep_archives(options: NodeOptions, node: Arc<ApplicationSup
     }
 }
 
-async fn make(options: &NodeOptions, node: &ApplicationSupport, cache: &Cache) -> Result<(), String> {
-    check(options, node, cache)?;
+async fn make(options: &NodeOptions, support: &ApplicationSupport, cache: &Cache) -> Result<(), String> {
+    check(options, support, cache)?;
     // Any size gives the same JVM and class path.
     let size = BTreeMap::from([("taskmanager.memory.process.size".into(), "4g".into())]);
-    let command = cache.command(options, node, Kind::TaskManager, &size).await?;
-    let helper = FlinkHelper::new(&node.work_dir, "flink-training", &cache.home);
+    let command = cache.command(options, support, Kind::TaskManager, &size).await?;
+    let helper = FlinkHelper::new(&support.work_dir, "flink-training", &cache.home);
     // Otherwise any user of the host could submit a job to the training, and so put code into the archive.
     let credential = ApplicationCredential::generate("training").map_err(|error| error.to_string())?;
-    let (settings, files) = settings::security(node, Some(credential), &helper.dir().launch_dir())?;
+    let (settings, files) = settings::security(support, Some(credential), &helper.dir().launch_dir())?;
     let (program, args) = (find_program("nice")?, training_arguments(&command, &helper)?);
     helper
         .run(options, Task { program, args, variables: BTreeMap::new(), settings, files, timeout: TIMEOUT })
@@ -96,13 +96,13 @@ async fn make(options: &NodeOptions, node: &ApplicationSupport, cache: &Cache) -
 }
 
 /// Returns why no archive can be made.
-fn check(options: &NodeOptions, node: &ApplicationSupport, cache: &Cache) -> Result<(), String> {
+fn check(options: &NodeOptions, support: &ApplicationSupport, cache: &Cache) -> Result<(), String> {
     // Such as a version manager's script, behind which the JVM can change unnoticed.
     let java = conf::java(&configuration(&Kind::TaskManager.script(&cache.home)));
     if let Some(java) = java.filter(|java| java_paths(java).len() < 2) {
         return Err(format!("{} is not in a Java installation: set JAVA_HOME", java.display()));
     }
-    let disk = rustix::fs::statvfs(&node.work_dir).map_err(|error| error.to_string())?;
+    let disk = rustix::fs::statvfs(&support.work_dir).map_err(|error| error.to_string())?;
     let has_space =
         disk.f_bavail.saturating_mul(disk.f_frsize) >= options.config.min_free.0.saturating_add(NEEDED_BYTES);
     has_space.then_some(()).ok_or_else(|| "work-dir has too little free space".to_owned())

@@ -49,13 +49,16 @@ impl Command {
     /// Runs the script of a process that has the installation's settings and these.
     pub(crate) async fn record(
         options: &NodeOptions,
-        node: &ApplicationSupport,
+        support: &ApplicationSupport,
         home: &Path,
         kind: Kind,
         size: &BTreeMap<String, String>,
     ) -> Result<Self, String> {
-        let helper =
-            FlinkHelper::new(&node.work_dir, ["flink-jobmanager", "flink-taskmanager"][kind as usize], home);
+        let helper = FlinkHelper::new(
+            &support.work_dir,
+            ["flink-jobmanager", "flink-taskmanager"][kind as usize],
+            home,
+        );
         let task = Task {
             program: find_program("bash")?,
             args: ["-c", RECORDER, &kind.script(home).to_string_lossy(), FOREGROUND].map(Into::into).to_vec(),

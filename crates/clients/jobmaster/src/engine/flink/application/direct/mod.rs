@@ -70,7 +70,7 @@ impl DirectStart {
 /// Returns how to start the process of a job directly, or `None` if the scripts must start it.
 pub(crate) async fn prepare(
     options: &NodeOptions,
-    node: &ApplicationSupport,
+    support: &ApplicationSupport,
     id: &JobId,
     job: &Job,
 ) -> Option<DirectStart> {
@@ -79,8 +79,8 @@ pub(crate) async fn prepare(
     }
     let found = async {
         let (kind, size) = (Kind::of(job), inputs::size_of(job)?);
-        let cache = Cache::of(options, node, &Member::of(id, job).version).await?;
-        let command = cache.command(options, node, kind, &size).await?;
+        let cache = Cache::of(options, support, &Member::of(id, job).version).await?;
+        let command = cache.command(options, support, kind, &size).await?;
         Ok::<_, String>(DirectStart { command, archive: Some(cache.archive()).filter(|path| path.is_file()) })
     };
     found.await.inspect_err(|reason| tracing::info!(reason, "starting the process with Flink's scripts")).ok()
@@ -93,9 +93,9 @@ struct Cache {
 }
 
 impl Cache {
-    async fn of(options: &NodeOptions, node: &ApplicationSupport, line: &str) -> Result<Self, String> {
-        let home = node.installations.homes.get(line).ok_or("the node has no such installation")?.clone();
-        let (options, lines) = (options.clone(), node.work_dir.join(CACHE).join(line));
+    async fn of(options: &NodeOptions, support: &ApplicationSupport, line: &str) -> Result<Self, String> {
+        let home = support.installations.homes.get(line).ok_or("the node has no such installation")?.clone();
+        let (options, lines) = (options.clone(), support.work_dir.join(CACHE).join(line));
         blocking(move || Ok(Self { dir: lines.join(inputs::fingerprint(&options, &home)?), home })).await
     }
 
@@ -107,7 +107,7 @@ impl Cache {
     async fn command(
         &self,
         options: &NodeOptions,
-        node: &ApplicationSupport,
+        support: &ApplicationSupport,
         kind: Kind,
         size: &BTreeMap<String, String>,
     ) -> Result<Command, String> {
@@ -120,7 +120,7 @@ impl Cache {
         if let Some(command) = read().await {
             return Ok(command);
         }
-        let mut failures = node.launcher.failures[kind as usize].lock().await;
+        let mut failures = support.launcher.failures[kind as usize].lock().await;
         failures.retain(|_, at| at.elapsed() < RETRY_AFTER);
         if failures.contains_key(&path) {
             return Err("they have failed for the same settings before".into());
@@ -128,7 +128,7 @@ impl Cache {
         if let Some(command) = read().await {
             return Ok(command);
         }
-        let recorded = Command::record(options, node, &self.home, kind, size).await;
+        let recorded = Command::record(options, support, &self.home, kind, size).await;
         let command = recorded.inspect_err(|_| _ = failures.insert(path.clone(), Instant::now()))?;
         let (dir, text) = (self.dir.clone(), serde_json::json!(command).to_string());
         if let Err(error) = blocking(move || store_command(&dir, &name, &text)).await {
