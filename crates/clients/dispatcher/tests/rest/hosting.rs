@@ -6,7 +6,7 @@ use crate::support;
 use crate::support::http::Part;
 use crate::support::{Cluster, D1, D2, NO_BODY, hello_jar};
 
-/// Starts one dispatcher that hosts JobMasters. Also returns its directory.
+/// Starts one dispatcher that embeds a node. Also returns its directory.
 async fn start_hosting() -> (Cluster, tempfile::TempDir) {
     let mut cluster = Cluster::without_dispatchers();
     let directory = cluster.add_hosting_dispatcher("d1").await;

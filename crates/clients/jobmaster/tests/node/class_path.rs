@@ -45,22 +45,22 @@ async fn two_packages_are_on_the_class_path_and_a_removal_of_one_waits_for_the_j
     // Remove the package `other` while a second job has it on its class path.
     let job = cluster.admit(job_spec(fake_main::RUNS_UNTIL_SIGTERM)).await;
     cluster.until_running(&job).await;
-    cluster.remove(&other.package).await;
-    let key = PackageKey::new(&other.package);
+    cluster.remove(&other.id).await;
+    let key = PackageKey::new(&other.id);
     let state = |view: &records::View| view.get(&key).unwrap().map(|package| package.state);
-    let view = cluster.view(Scope::package(&other.package)).await;
+    let view = cluster.view(Scope::package(&other.id)).await;
     assert_eq!(state(&view), Some(PackageState::Removing));
     // Create and remove another package. That proves that the node has processed the removals so far, and has kept the
     // package that the job uses.
     let extra = deploy(&cluster, &a, "extra").await;
-    cluster.remove(&extra.package).await;
-    cluster.until_absent(&extra.package).await;
-    assert!(a.has(&other.package, "app.jar"));
+    cluster.remove(&extra.id).await;
+    cluster.until_absent(&extra.id).await;
+    assert!(a.has(&other.id, "app.jar"));
     assert_eq!(cluster.job(&job).await.state, JobState::Running);
     cluster.cancel(&job).await;
     cluster.until_ended(&job).await;
-    cluster.until_absent(&other.package).await;
-    assert!(!a.has(&other.package, "app.jar") && a.has(&lib.id, "app.jar"));
+    cluster.until_absent(&other.id).await;
+    assert!(!a.has(&other.id, "app.jar") && a.has(&lib.id, "app.jar"));
     a.stop().await;
 }
 

@@ -273,7 +273,7 @@ async fn an_upload_leaves_a_fifth_of_the_disk_free_and_displaces_packages_withou
 
     let success = cluster.kv.snapshot().scan(b"/icp/").map(|kv| Op::delete(kv.key.clone())).collect();
     cluster.kv.apply_txn(&Txn { success, ..Txn::default() }).unwrap();
-    cluster.notify(&old.package).await;
+    cluster.notify(&old.id).await;
     let orphan = a.work_dir.join("icp-store/orphans").join(&old.op);
     testkit::eventually_true(TIMEOUT, "the copy is set aside", || orphan.join("tree").exists()).await;
     assert_eq!(create().await, 202);

@@ -78,8 +78,8 @@ async fn unused_files_are_collected_without_a_restart() {
     std::fs::write(&foreign_file, "not a blob").unwrap();
 
     // Removing a package that node `a` coordinated triggers a collection there.
-    cluster.remove(&removed.package).await;
-    cluster.until_absent(&removed.package).await;
+    cluster.remove(&removed.id).await;
+    cluster.until_absent(&removed.id).await;
     until_gone(&[&staged, &trashed, &unreferenced_blob]).await;
     eventually_async(TIMEOUT, "the collection is counted", || async {
         let counts = gc_counters(&a).await;
@@ -89,7 +89,7 @@ async fn unused_files_are_collected_without_a_restart() {
     .await;
     assert!(of_ready_package.exists() && unmarked.exists() && foreign_file.exists());
     // "not read" is the content of `app.jar`.
-    assert!(a.has(&kept.package, "app.jar") && blob_path(&a, b"not read").exists());
+    assert!(a.has(&kept.id, "app.jar") && blob_path(&a, b"not read").exists());
     let upload = a.work_dir.join("icp-store/staging").join(slow_op);
     assert!(upload.exists() && blob_path(&a, b"sent").exists(), "the upload in progress was collected");
 

@@ -318,8 +318,8 @@ async fn a_cancelled_job_does_not_end_while_its_guard_is_starting() {
     cluster.cancel(&job).await;
     // Once the node has processed a later request, the removal of a package, it has also seen the cancellation.
     let witness = deploy(&cluster, &a, "witness").await;
-    cluster.remove(&witness.package).await;
-    cluster.until_absent(&witness.package).await;
+    cluster.remove(&witness.id).await;
+    cluster.until_absent(&witness.id).await;
     assert!(!cluster.job(&job).await.state.is_terminal(), "the job ended while its guard was starting");
     drop(blocked_start);
     assert_eq!(cluster.until_final_state(&job).await, JobState::Canceled);

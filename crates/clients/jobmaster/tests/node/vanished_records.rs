@@ -48,9 +48,9 @@ async fn a_restore_finds_the_files_although_their_name_was_used_again() {
     let records = backup.scan(b"/icp/").filter(|kv| !kv.key.starts_with(CopyKey::PREFIX.as_bytes()));
     write(&cluster, records.map(|kv| Op::put(kv.key.clone(), kv.value.clone())).collect());
     let b = cluster.node_with(jobmaster::NodeOptions { name: "b".into(), ..cluster.options("a") }).await;
-    let row = CopyKey::new(&old.package, &b.name);
+    let row = CopyKey::new(&old.id, &b.name);
     cluster
-        .until_true("the copy is PRESENT", Scope::package(&old.package), |view| {
+        .until_true("the copy is PRESENT", Scope::package(&old.id), |view| {
             view.get(&row).unwrap().is_some_and(|row| row.state == CopyState::Present)
         })
         .await;
@@ -63,9 +63,9 @@ async fn an_uploaded_jar_is_kept_if_its_id_has_vanished() {
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
     let jar = create_package(&cluster, &a, "jar-1", "origin=jar", &[("app.jar", b"only copy")]).await;
-    let view = cluster.view(Scope::package(&jar.package).and_all::<JarKey>()).await;
-    cluster.kv.apply_txn(sweep_orphan_jar(&view, &jar.package).unwrap().txn()).unwrap();
-    cluster.until_absent(&jar.package).await;
+    let view = cluster.view(Scope::package(&jar.id).and_all::<JarKey>()).await;
+    cluster.kv.apply_txn(sweep_orphan_jar(&view, &jar.id).unwrap().txn()).unwrap();
+    cluster.until_absent(&jar.id).await;
     until_orphaned(&a, &jar).await;
     a.stop().await;
 }

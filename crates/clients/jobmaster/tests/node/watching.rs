@@ -139,8 +139,8 @@ async fn a_node_receives_nothing_about_foreign_packages_and_copies() {
     // A package is created, used by a job and removed, all without the drained node `a`.
     let foreign = deploy_to(&cluster, &b, "foreign", "nodes=b,c").await;
     cluster.until_ended(&cluster.admit(spec(&foreign, fake_main::SUCCEEDS, &[])).await).await;
-    cluster.remove(&foreign.package).await;
-    cluster.until_absent(&foreign.package).await;
+    cluster.remove(&foreign.id).await;
+    cluster.until_absent(&foreign.id).await;
     // A node that restarts reports each of its copies again.
     c.stop().await;
     let c = cluster.node("c").await;

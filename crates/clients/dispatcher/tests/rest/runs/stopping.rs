@@ -32,7 +32,7 @@ async fn start_two() -> (Cluster, Shutdown) {
     (cluster, first)
 }
 
-/// Like [`start_two`], but the first dispatcher also hosts JobMasters in the returned directory.
+/// Like [`start_two`], but the first dispatcher also runs a node in the returned directory.
 async fn start_two_with_first_hosting() -> (Cluster, Shutdown, tempfile::TempDir) {
     let mut cluster = Cluster::without_dispatchers();
     let (all, first) = (cluster.shutdown.clone(), Shutdown::new());
@@ -105,7 +105,7 @@ async fn a_request_in_flight_completes_and_its_run_continues_on_another_dispatch
     assert_run_completes_elsewhere(cluster).await;
 }
 
-/// A dispatcher that hosts JobMasters shares one registration with its node.
+/// A dispatcher that embeds a node shares one registration with its node.
 #[tokio::test]
 async fn a_request_in_flight_also_completes_on_a_hosting_dispatcher() {
     let (cluster, first, _directory) = start_two_with_first_hosting().await;
