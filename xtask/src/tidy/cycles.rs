@@ -19,6 +19,9 @@ const CRATES: &[&str] = &[
     "clients/jobmaster",
     "store/consensus",
     "store/replica",
+    "programs/backup",
+    "programs/ctl-client",
+    "programs/installer",
     "programs/metactl",
     "domain/records",
 ];

@@ -8,9 +8,8 @@ use std::{
 };
 
 use clap::error::ErrorKind;
+use ctl_client::{exit::Failure, show};
 use serde_json::json;
-
-use crate::{exit::Failure, show};
 
 /// Prints a command's error.
 pub(crate) fn print(failure: &Failure, is_json: bool) {

@@ -1,33 +1,24 @@
 //! Implements `metactl`, the command-line client. Given one replica's address, it discovers the rest of the cluster.
 //!
-//! Results go to stdout; progress and errors go to stderr. `exit` defines the exit codes, and `commands` has one module
-//! per command. Commands reach packages, runs, jobs, nodes and tokens through `client`.
+//! Results go to stdout; progress and errors go to stderr. `commands` has one module per command, apart from those
+//! of the crates [`backup`] and [`installer`]. All commands reach the cluster, print and fail through [`ctl_client`].
 
-// `println!` panics on a closed pipe, so all output goes through `show`.
+// `println!` panics on a closed pipe, so all output goes through `ctl_client::show`.
 #![warn(clippy::print_stdout)]
 
-mod address;
-mod cli;
-mod client;
 mod commands;
-mod context;
 mod empty_flags;
 mod errors;
-mod exit;
 mod help;
-mod private;
-mod show;
-mod signals;
-mod store;
-mod store_backoff;
-mod tls;
 mod txn_text;
 
 use std::process::ExitCode;
 
+use ctl_client::exit;
+
 fn main() -> ExitCode {
     let args: Vec<_> = std::env::args_os().collect();
-    if let Some(code) = commands::cluster::scripts::run_if_requested(&args) {
+    if let Some(code) = installer::run_script_if_requested(&args) {
         return ExitCode::from(code);
     }
     let cli = match commands::Cli::read(args.clone()) {

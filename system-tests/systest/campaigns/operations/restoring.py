@@ -95,7 +95,7 @@ def rejections(ctl: Client) -> None:
     plan = ctl.json("cluster", "restore", BUCKET, "--identity", "backup.key", "--dry-run")["steps"]
     check("a dry run says what would stop", any("stop all processes" in step for step in plan), plan)
     fails("a host that is up cannot be left out", attempt(BUCKET, "--force", "--without", machines.servers[0]), "is up")
-    shutil.copytree(ROOT / "crates/programs/metactl/testdata/backup-v1", machines.shared / "foreign")
+    shutil.copytree(ROOT / "crates/programs/backup/testdata/backup-v1", machines.shared / "foreign")
     fails("a backup of another cluster is rejected", attempt("/srv/shared/foreign", "--force"), "--allow-other-cluster")
     ctl.run("backup", "copy", BUCKET, "/srv/shared/plain", "--identity", "backup.key")
     wrong = machines.try_on(machines.servers[0], f"metactl backup restore /srv/shared/plain --work-dir {DATA}/dispatcher/work")

@@ -21,7 +21,7 @@ pub(crate) const ALL_OPTIONS: &str = "replica.count=5,backup.enabled=true,monito
     node.extraVolumes[0].persistentVolumeClaim.claimName=shared,node.extraVolumeMounts[0].name=shared,\
     node.extraVolumeMounts[0].mountPath=/mnt/shared,dispatcher.service.type=NodePort,bindAddress=[::]";
 
-/// Values for encrypted backups in S3. The age recipient is the public key of `crates/programs/metactl/testdata/backup-v2.key`.
+/// Values for encrypted backups in S3. The age recipient is the public key of `crates/programs/backup/testdata/backup-v2.key`.
 pub(crate) const S3: &str = "backup.enabled=true,backup.url=s3://backups/site/,backup.credentialsSecret=aws,\
     backup.serviceAccountName=backup,backup.extraEnv[0].name=AWS_REGION,backup.extraEnv[0].value=us-east-1,\
     backup.recipients[0]=age1nlp2cqu3lku3hnuqg8ntxaef482lz07qum033wyezr5j9dfxc90qxz5nt0,\

@@ -4,11 +4,9 @@ use std::io::Write as _;
 
 use clap::{Args, CommandFactory as _};
 use clap_complete::{Shell, generate};
+use ctl_client::exit::{CommandResult, OK};
 
-use crate::{
-    commands::Cli,
-    exit::{CommandResult, OK},
-};
+use crate::commands::Cli;
 
 const EXAMPLES: &str = "Example:
   metactl completion bash > /etc/bash_completion.d/metactl";

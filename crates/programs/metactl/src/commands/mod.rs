@@ -1,7 +1,6 @@
 //! Dispatches to the commands. Each has a module with its flags, its examples and its implementation.
 
 pub(crate) mod access;
-pub(crate) mod backup;
 pub(crate) mod cluster;
 pub(crate) mod completion;
 pub(crate) mod doctor;
@@ -15,21 +14,22 @@ pub(crate) mod packages;
 mod target;
 mod tree;
 
-use self::jobs::{outage, schedule};
-use self::maintenance::snapshot;
-pub(crate) use self::tree::{Cli, Command};
-use crate::{
+use ctl_client::{
     cli::Globals,
     exit::{CommandResult, Failure, UNAVAILABLE},
     store,
 };
+use installer::{setup::Kind, site::Site};
+
+use self::jobs::{outage, schedule};
+use self::maintenance::snapshot;
+pub(crate) use self::tree::{Cli, Command};
 
 /// Runs a command.
 pub(crate) async fn run(Cli { flags, command, effect, in_outage }: Cli) -> CommandResult {
     if !needs_cluster(&command) {
         // A restore acts on its cluster directory, and checks that the user has not named another cluster.
-        let is_restore =
-            matches!(command, Command::Cluster(cluster::Cluster::Restore(_) | cluster::Cluster::Recover(_)));
+        let is_restore = matches!(&command, Command::Cluster(cluster::Cluster::Installer(command)) if command.rebuilds_cluster());
         let globals = if is_restore && flags.names_a_cluster() { flags.resolve()? } else { flags.offline() };
         return Box::pin(execute(command, &globals)).await;
     }
@@ -47,6 +47,7 @@ pub(crate) async fn run(Cli { flags, command, effect, in_outage }: Cli) -> Comma
         in_outage.is_none() && matches!(command, Command::Doctor(_) | Command::Deployment(_));
     target::announce(effect, &globals);
     globals.listed_dispatchers = Some(listed_dispatchers);
+    globals.version = env!("METASTORE_VERSION");
     globals.accepts_stale = in_outage.is_some();
     let result = match (Box::pin(execute(command, &globals)).await, in_outage) {
         (Err(failure), Some(command))
@@ -82,16 +83,16 @@ pub(crate) async fn run(Cli { flags, command, effect, in_outage }: Cli) -> Comma
 
 /// Returns the addresses of the dispatchers in the cluster directory, if this machine has that of the context's cluster.
 fn listed_dispatchers(globals: &Globals) -> Vec<String> {
-    let listed = cluster::site::Site::of_context(globals).into_iter().flat_map(|(_, listed)| listed);
-    listed
-        .filter(|process| process.kind == cluster::setup::Kind::Dispatcher)
-        .map(|process| process.address())
-        .collect()
+    let listed = Site::of_context(globals).into_iter().flat_map(|(_, listed)| listed);
+    listed.filter(|process| process.kind == Kind::Dispatcher).map(|process| process.address()).collect()
 }
 
 /// True for the commands that read or write backups.
 pub(crate) fn blocks_on_storage(command: &Command) -> bool {
-    matches!(command, Command::Backup(_) | Command::Cluster(cluster::Cluster::Restore(_)))
+    match command {
+        Command::Cluster(cluster::Cluster::Installer(command)) => command.reads_backup(),
+        other => matches!(other, Command::Backup(_)),
+    }
 }
 
 /// False for commands that work on local files. They run even if the context is broken.
@@ -157,7 +158,7 @@ async fn execute(command: Command, globals: &Globals) -> CommandResult {
         Command::Logout(command) => command.run(globals).await,
         Command::Team(command) => command.run(globals).await,
         Command::Sso(command) => command.run(globals).await,
-        Command::Backup(command) => Box::pin(command.run(globals)).await,
+        Command::Backup(command) => command.run(globals).await,
         Command::Snapshot(command) => command.run(globals).await,
         Command::Mirror(command) => command.run(globals).await,
         Command::Icp(command) => command.run(globals).await,

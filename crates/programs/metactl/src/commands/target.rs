@@ -3,10 +3,11 @@
 //! Every command counts as a change unless it is listed here, so a new one is covered without further code.
 
 use clap::ArgMatches;
-
-use crate::address::{host_of, is_on_this_host};
-use crate::cli::Globals;
-use crate::show::Progress;
+use ctl_client::{
+    address::{host_of, is_on_this_host},
+    cli::Globals,
+    show::Progress,
+};
 
 /// The last words of the commands that only read, such as `list` of `run list`.
 const READ_ONLY: [&str; 17] = [

@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand, error::ErrorKind};
+use ctl_client::context::flags::GlobalFlags;
 
 use super::access::{auth, login, quota, role, secret, sso, team, token, user, whoami};
 use super::jobs::{apply, deployment, job, run, schedule};
@@ -10,8 +11,8 @@ use super::kv::{del, get, lease, mirror, put, txn, watch};
 use super::maintenance::{alarm, compact, defrag, endpoint, member, move_leader, snapshot};
 use super::packages::{icp, jar};
 use super::target::Effect;
-use super::{backup, cluster, completion, doctor, node};
-use crate::{context::flags::GlobalFlags, help};
+use super::{cluster, completion, doctor, node};
+use crate::help;
 
 const EXIT_CODES: &str = "\
 Exit codes:

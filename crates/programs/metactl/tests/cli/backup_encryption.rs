@@ -19,9 +19,9 @@ use crate::{
 /// The public key of `testdata/backup-v2.key`.
 pub(crate) const RECIPIENT: &str = "age1nlp2cqu3lku3hnuqg8ntxaef482lz07qum033wyezr5j9dfxc90qxz5nt0";
 
-/// Returns the path of a file in `testdata`. `backup-v1` is a plain backup, and `backup-v2` is its encrypted copy.
+/// Returns the path of a file in the `testdata` of `backup`. `backup-v1` is a plain backup, and `backup-v2` is its encrypted copy.
 pub(crate) fn testdata(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../backup/testdata").join(name)
 }
 
 /// Returns a user with the stored encrypted backup in `backup`, and its private key (an age *identity*) in `key`.

@@ -16,7 +16,7 @@ use crate::{exit, user::User};
 fn with_backup() -> (User, PathBuf) {
     let user = User::new();
     let (stored, backup) =
-        (Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/backup-v1"), user.path("backup"));
+        (Path::new(env!("CARGO_MANIFEST_DIR")).join("../backup/testdata/backup-v1"), user.path("backup"));
     assert!(Command::new("cp").arg("-r").args([&stored, &backup]).status().unwrap().success());
     (user, backup)
 }

@@ -15,7 +15,7 @@ const PASSWORD: &str = "not-a-real-secret";
 
 /// Starts MinIO with the bucket and the Secrets that the Helm values in `manifests::S3` name.
 pub(crate) fn start(cluster: &mut Cluster) -> anyhow::Result<Container> {
-    let identity = fs::read_to_string(tools::root().join("crates/programs/metactl/testdata/backup-v2.key"))?;
+    let identity = fs::read_to_string(tools::root().join("crates/programs/backup/testdata/backup-v2.key"))?;
     for (secret, key, value) in [
         ("aws", "AWS_ACCESS_KEY_ID", USER),
         ("aws", "AWS_SECRET_ACCESS_KEY", PASSWORD),

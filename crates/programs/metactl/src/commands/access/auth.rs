@@ -1,10 +1,9 @@
 //! Implements `metactl auth`: enables and disables store authentication.
 
 use clap::Subcommand;
+use ctl_client::{cli::Globals, exit::CommandResult, show, store::Store};
 use etcd_api::pb::etcdserverpb as pb;
 use serde_json::json;
-
-use crate::{cli::Globals, exit::CommandResult, show, store::Store};
 
 const EXAMPLES: &str = "Examples:
   metactl user add root

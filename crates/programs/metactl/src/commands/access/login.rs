@@ -7,19 +7,19 @@ use std::time::Duration;
 
 use axum::extract::RawQuery;
 use clap::Args;
+use ctl_client::{
+    address::protects_token,
+    cli::Globals,
+    context::{bearer, default_location, portable::PortableContext, sessions},
+    exit::{CommandResult, Failure},
+    show,
+};
 use records::record::UserRole;
 use rest_types::{Exchange, LoginRequest, SessionToken};
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
-
-use crate::address::protects_token;
-use crate::cli::Globals;
-use crate::context::portable::PortableContext;
-use crate::context::{bearer, default_location, sessions};
-use crate::exit::{CommandResult, Failure};
-use crate::show;
 
 const EXAMPLES: &str = "Examples:
   metactl login --dispatcher https://metastore.example.com:8081 --cacert ca.crt
@@ -192,7 +192,7 @@ async fn on_device(globals: &Globals) -> Result<SessionToken, Failure> {
                 }
             },
             // The user may still be signing in when the dispatcher is back.
-            Err(failure) if failure.is_unknown() || failure.code == crate::exit::UNAVAILABLE => {
+            Err(failure) if failure.is_unknown() || failure.code == ctl_client::exit::UNAVAILABLE => {
                 earlier = earlier.or(Some(failure))
             }
             Err(failure) => return Err(with_cause(failure, earlier)),

@@ -3,13 +3,10 @@
 use std::num::NonZeroU64;
 
 use clap::{Args, Subcommand};
+use ctl_client::{cli::Globals, exit::CommandResult, show};
 use records::quotas::{DEFAULT, describe};
 use records::record::{Caps, Cpus, Memory};
 use rest_types::QuotaRow;
-
-use crate::cli::Globals;
-use crate::exit::CommandResult;
-use crate::show;
 
 const EXAMPLES: &str = "Examples:
   metactl quota set --default --memory 16GiB --cpus 8 --waiting 1000

@@ -1,12 +1,12 @@
 //! Implements `metactl role`: manages the store's roles and their key permissions.
 
 use clap::{Args, Subcommand, ValueEnum};
+use ctl_client::{cli::Globals, exit::CommandResult, show, store::Store};
 use etcd_api::pb::{authpb, authpb::permission::Type, etcdserverpb as pb};
 use kv_types::KeyRange;
 use serde_json::json;
 
 use crate::commands::kv::keys::Keys;
-use crate::{cli::Globals, exit::CommandResult, show, store::Store};
 
 const EXAMPLES: &str = "Examples:
   metactl role add scheduler

@@ -5,14 +5,15 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use ctl_client::{
+    cli::{Globals, duration, path},
+    exit::{CommandResult, Failure, OK},
+    show,
+    tls::{Ca, Credentials},
+};
+use installer::setup::reserve_certificate_names;
 use records::record::{ProviderSettings, RuleSettings, UserRole};
 use rest_types::{PersonRow, SessionRow, SsoSettings};
-
-use crate::cli::{Globals, duration, path};
-use crate::commands::cluster::setup::reserve_certificate_names;
-use crate::exit::{CommandResult, Failure, OK};
-use crate::show;
-use crate::tls::{Ca, Credentials};
 
 const EXAMPLES: &str = "Examples:
   metactl sso connect https://login.example.com/realms/main --client-id metastore --role platform=admin

@@ -1,15 +1,16 @@
 //! Implements `metactl team`: creates teams, changes their members, and hands records to a team.
 
 use clap::Subcommand;
+use ctl_client::{
+    cli::Globals,
+    exit::{CommandResult, Failure},
+    show,
+};
+use installer::setup::reserve_certificate_names;
 use records::ownership::describe_owner;
 use records::record::UserRole;
 use records::teams::check_name;
 use rest_types::TeamRow;
-
-use crate::cli::Globals;
-use crate::commands::cluster::setup::reserve_certificate_names;
-use crate::exit::{CommandResult, Failure};
-use crate::show;
 
 const EXAMPLES: &str = "Examples:
   metactl team create payments --private

@@ -3,15 +3,17 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand};
+use ctl_client::{
+    address::{dispatcher_url, is_loopback},
+    cli::{Globals, duration, path},
+    client::TokenSummary,
+    context::portable::PortableContext,
+    exit::{CommandResult, Failure, OK},
+    show,
+};
 use records::record::UserRole;
 use records::tokens::{self, NewToken, Secret};
 use serde_json::json;
-
-use crate::address::{dispatcher_url, is_loopback};
-use crate::cli::{Globals, duration, path};
-use crate::context::portable::PortableContext;
-use crate::exit::{CommandResult, Failure, OK};
-use crate::{client::TokenSummary, show};
 
 const EXAMPLES: &str = "Examples:
   metactl token create alice --role submitter --ttl 90d > alice.token

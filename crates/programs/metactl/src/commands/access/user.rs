@@ -3,15 +3,14 @@
 use std::io::{BufRead, IsTerminal as _, stdin};
 
 use clap::{Args, Subcommand};
-use etcd_api::pb::{authpb, etcdserverpb as pb};
-use serde_json::json;
-
-use crate::{
+use ctl_client::{
     cli::Globals,
     exit::{CommandResult, Failure},
     show,
     store::Store,
 };
+use etcd_api::pb::{authpb, etcdserverpb as pb};
+use serde_json::json;
 
 const EXAMPLES: &str = "Examples:
   metactl user add jobs                          prompts for the password

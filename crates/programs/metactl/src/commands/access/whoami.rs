@@ -3,13 +3,12 @@
 use std::time::UNIX_EPOCH;
 
 use clap::Args;
-use serde_json::json;
-
-use crate::{
+use ctl_client::{
     cli::Globals,
     exit::{CommandResult, OK},
     show,
 };
+use serde_json::json;
 
 const EXAMPLES: &str = "Example:
   metactl --context alice.toml whoami

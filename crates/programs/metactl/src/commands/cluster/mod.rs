@@ -1,34 +1,15 @@
-//! Implements `metactl cluster`: status, restoring and unfreezing, the setup and installation of a secured cluster, and changes to a running one.
+//! Implements `metactl cluster status`, and passes the other subcommands of `metactl cluster` to the installer.
 
-mod change;
-mod install;
-pub(super) mod installation;
-mod local;
-mod probe;
-mod push;
 mod reconcilers;
-mod restore;
-pub(crate) mod scripts;
 mod security;
-pub(super) mod setup;
-pub(super) mod site;
 mod status;
-mod unfreeze;
 
 use clap::Subcommand;
+use ctl_client::{cli::Globals, exit::CommandResult};
 
-use self::change::{Grow, Replace, Restart, Shrink, Upgrade};
-use self::install::Install;
-use self::local::Local;
-use self::probe::Probe;
-use self::push::Push;
-use self::restore::{Recover, Restore};
 pub(super) use self::security::Summary as SecuritySummary;
-use self::setup::{AddHost, Cert, Init, RemoveHost, RotateCa};
 use self::status::Status;
 pub(super) use self::status::versions;
-use self::unfreeze::Unfreeze;
-use crate::{cli::Globals, exit::CommandResult};
 
 const EXAMPLES: &str = "Examples:
   metactl cluster init --hosts a,b,c           write the certificates and configs of a secured cluster
@@ -47,88 +28,23 @@ const EXAMPLES: &str = "Examples:
 pub(crate) enum Cluster {
     /// Show whether the cluster is healthy and why not, list its replicas, and count its nodes, packages, runs and jobs.
     Status(Status),
-    /// Restore a backup onto the hosts of an installed cluster, or onto empty hosts, over ssh.
-    Restore(Restore),
-    /// Rebuild the cluster from a surviving replica, after a majority of the replicas is lost for good.
-    Recover(Recover),
-    /// Resume a cluster that was restored from a snapshot.
-    Unfreeze(Unfreeze),
-    /// Replace a host or a process of a running cluster, whether it is dead or alive.
-    Replace(Replace),
-    /// Add replicas, dispatchers or nodes to a running cluster.
-    Grow(Grow),
-    /// Drain and remove hosts or processes of a running cluster.
-    Shrink(Shrink),
-    /// Restart the processes one at a time, with the leader last among the replicas.
-    Restart(Restart),
-    /// Install a release on the hosts, and restart the processes one at a time.
-    Upgrade(Upgrade),
-    /// Run a cluster with Flink on this machine until Ctrl-C, to develop jobs.
-    Local(Local),
-    /// Generate a CA, a certificate and a config for each process, and an administrator's context file.
-    Init(Init),
-    /// Install, configure, enable and start the processes of the cluster directory under systemd, over ssh.
-    Install(Install),
-    /// Copy certificates, revocations and keys to the hosts, and wait until every process has loaded them.
-    Push(Push),
-    /// Generate certificates and configs for additional processes.
-    AddHost(AddHost),
-    /// Remove processes from the cluster directory and revoke their certificates.
-    RemoveHost(RemoveHost),
-    /// List, issue, renew and revoke certificates.
-    #[command(subcommand)]
-    Cert(Cert),
-    /// Replace the CA in three steps.
-    RotateCa(RotateCa),
-    /// Request an https:// URL, for local-cluster.sh.
-    #[command(hide = true)]
-    Probe(Probe),
+    #[command(flatten)]
+    Installer(Box<installer::Command>),
 }
 
 impl Cluster {
     /// True if the command needs the addresses and the credential of a context.
     pub(crate) fn needs_context(&self) -> bool {
-        !matches!(
-            self,
-            Self::Init(_)
-                | Self::Local(_)
-                | Self::Install(_)
-                | Self::Restore(_)
-                | Self::Recover(_)
-                | Self::Push(_)
-                | Self::AddHost(_)
-                | Self::RemoveHost(_)
-                | Self::Cert(_)
-                | Self::RotateCa(_)
-                | Self::Probe(_)
-        )
+        match self {
+            Self::Status(_) => true,
+            Self::Installer(command) => command.needs_context(),
+        }
     }
 
     pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         match self {
             Self::Status(status) => status.run(globals).await,
-            Self::Restore(restore) => Box::pin(restore.run(globals)).await,
-            Self::Recover(recover) => Box::pin(recover.run(globals)).await,
-            Self::Unfreeze(unfreeze) => unfreeze.run(globals).await,
-            Self::Replace(replace) => Box::pin(replace.run(globals)).await,
-            Self::Grow(grow) => Box::pin(grow.run(globals)).await,
-            Self::Shrink(shrink) => Box::pin(shrink.run(globals)).await,
-            Self::Restart(restart) => Box::pin(restart.run(globals)).await,
-            Self::Upgrade(upgrade) => Box::pin(upgrade.run(globals)).await,
-            Self::Local(local) => local.run(),
-            Self::Init(init) => init.run(globals),
-            Self::Install(install) => Box::pin(install.run(globals)).await,
-            Self::Push(push) => Box::pin(push.run(globals)).await,
-            Self::AddHost(add) => add.run(globals),
-            Self::RemoveHost(remove) => remove.run(globals),
-            Self::Cert(cert) => {
-                if let Some((name, location)) = cert.new_user() {
-                    Box::pin(site::check_new_user(globals, &location.path()?, name)).await?;
-                }
-                cert.run(globals)
-            }
-            Self::RotateCa(rotate) => rotate.run(globals),
-            Self::Probe(probe) => probe.run(globals).await,
+            Self::Installer(command) => command.run(globals).await,
         }
     }
 }

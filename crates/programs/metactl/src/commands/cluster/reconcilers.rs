@@ -2,14 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use ctl_client::{cli::Globals, exit::Failure, show};
 use records::{
     View,
     keys::NodeKey,
     record::{Fault, Node},
 };
 use rest_types::{ReconcilerRow, Reconcilers, Unreachable};
-
-use crate::{cli::Globals, exit::Failure, show};
 
 /// Returns the status of every reconciler. A process that cannot be reached adds a warning, so that the rest of the
 /// summary is still printed.

@@ -2,13 +2,16 @@
 
 use std::{collections::BTreeMap, time::UNIX_EPOCH};
 
+use ctl_client::{
+    cli::Globals,
+    client::{RawStore, quorum::Census},
+    exit::Failure,
+    show,
+};
 use etcd_api::pb::etcdserverpb as pb;
 use records::{View, keys::NodeKey, record::SecurityStatus};
 use serde_json::{Value, json};
 use tonic::Code;
-
-use crate::commands::maintenance::quorum::Census;
-use crate::{cli::Globals, client::RawStore, exit::Failure, show};
 
 const DAY_SECONDS: i64 = 24 * 3600;
 /// How long before a certificate expires the warning appears.

@@ -3,6 +3,12 @@
 use std::{collections::BTreeMap, io};
 
 use clap::Args;
+use ctl_client::{
+    cli::Globals,
+    client::{Clocks, Live, RawStore, load_from, members::Members, quorum::Census},
+    exit::{CommandResult, DEGRADED, Failure, OK, UNAVAILABLE},
+    show::{self, Table, Tone},
+};
 use etcd_api::pb::etcdserverpb as pb;
 use etcd_api::pb::etcdserverpb::alarm_request::AlarmAction;
 use etcd_api::socket_url::preferred_url;
@@ -22,13 +28,7 @@ use super::{
     security::Summary,
 };
 use crate::commands::jobs::{outage, report::unhealthy_deployment};
-use crate::commands::maintenance::{alarm, member::Members, quorum::Census};
-use crate::{
-    cli::Globals,
-    client::{Clocks, Live, RawStore, load_from},
-    exit::{CommandResult, DEGRADED, Failure, OK, UNAVAILABLE},
-    show::{self, Table, Tone},
-};
+use crate::commands::maintenance::alarm;
 
 const EXAMPLES: &str = "Examples:
   metactl cluster status

@@ -1,12 +1,14 @@
 //! Checks the teams, and the settings of single sign-on.
 
+use ctl_client::{
+    client::{RawStore, load_from},
+    exit::Failure,
+    show,
+};
 use records::keys::{DeploymentKey, JobKey, ScheduleKey};
 use records::ownership::Owned as _;
 use records::teams::{self, Teams};
 use records::{Scope, View, rights};
-
-use crate::client::{RawStore, load_from};
-use crate::{exit::Failure, show};
 
 /// Returns warnings about the teams of deployments and schedules that are missing, and about what exposes a private team.
 pub(crate) async fn check_teams(store: &RawStore, view: &View) -> Result<Vec<String>, Failure> {

@@ -2,9 +2,11 @@
 
 use std::ops::RangeInclusive;
 
-use crate::commands::cluster::installation::{config, in_parallel, inventory, survey::Survey};
-use crate::commands::cluster::setup::{Kind, Process};
-use crate::commands::cluster::site::{Script, Site};
+use installer::{
+    installation::{config, in_parallel, inventory, survey::Survey},
+    setup::{Kind, Process},
+    site::{Script, Site},
+};
 
 pub(super) struct Hosts {
     site: Site,

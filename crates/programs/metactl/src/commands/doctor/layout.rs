@@ -1,12 +1,9 @@
 //! Finds the hosts of a running cluster's processes, to report which failures it survives.
 
+use ctl_client::{address::host_of, client::quorum::Census, exit::Failure};
 use etcd_api::socket_url::SocketUrl;
+use installer::setup::{Placement, Survival};
 use records::{View, fencing::witnesses, nodes::live};
-
-use crate::address::host_of;
-use crate::commands::cluster::setup::{Placement, Survival};
-use crate::commands::maintenance::quorum::Census;
-use crate::exit::Failure;
 
 /// Returns `None` if no job can run, or if a process advertises no host.
 pub(crate) fn survival(census: &Census, view: &View) -> Result<Option<Survival>, Failure> {

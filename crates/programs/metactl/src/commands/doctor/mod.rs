@@ -10,6 +10,13 @@ mod reads;
 use std::{path::PathBuf, time::Duration};
 
 use clap::Args;
+use ctl_client::{
+    cli::Globals,
+    client::{RawStore, load_from, packages::Copies, quorum::Census},
+    exit::{CommandResult, FAILED, Failure, OK},
+    show,
+};
+use installer::site::loaded;
 use kv_client::TypedKey as _;
 use kv_types::{KeyRange, RangeRequest};
 use records::health::EVICTIONS;
@@ -26,15 +33,6 @@ use records::{
 };
 use rest_types::{FlinkClusters, SecretRow, Secrets};
 use serde_json::json;
-
-use super::cluster::site::loaded;
-use super::maintenance::quorum::Census;
-use crate::{
-    cli::Globals,
-    client::{RawStore, load_from, packages::Copies},
-    exit::{CommandResult, FAILED, Failure, OK},
-    show,
-};
 
 use super::jobs::report::unhealthy_deployment;
 
@@ -245,7 +243,7 @@ async fn check_packages(
 async fn is_unused(store: &RawStore, package: &PackageId) -> Result<bool, Failure> {
     let view = load_from(store, Scope::version(package)).await?;
     match view.readable(&PackageKey::new(package))? {
-        Some(found) => Ok(!super::backup::is_needed(&view, package, &found)?),
+        Some(found) => Ok(!backup::is_needed(&view, package, &found)?),
         None => Ok(true),
     }
 }

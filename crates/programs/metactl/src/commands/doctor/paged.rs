@@ -12,6 +12,7 @@ use std::{
     sync::Arc,
 };
 
+use ctl_client::{client::RawStore, exit::Failure, show::Progress};
 use kv_client::{Snapshot, Stored, TypedKey};
 use kv_types::{KeyRange, KeyValue};
 use records::{
@@ -29,7 +30,6 @@ use records::{
 };
 
 use super::reads::{At, Records};
-use crate::{client::RawStore, exit::Failure, show::Progress};
 
 /// The resident kinds that an invariant of a paged record reads only through [`references`], or not at all. Leaving them out
 /// saves checking them for every page, which would cost the square of the waiting runs.

@@ -2,6 +2,14 @@
 
 use std::path::Path;
 
+use backup::newest_of_cluster;
+use ctl_client::{
+    cli::Globals,
+    client::{RawStore, quorum::Census},
+    exit::{CommandResult, FAILED, Failure, OK},
+    show,
+};
+use installer::{setup::Kind, site::Site};
 use records::View;
 use records::frozen::reject_if_frozen;
 use records::keys::{FrozenKey, JobKey, JobOwnerKey, NodeDrainKey, NodeKey};
@@ -11,15 +19,7 @@ use serde_json::json;
 
 use super::hosts::{Hosts, Unread};
 use super::layout;
-use crate::cli::Globals;
-use crate::client::RawStore;
-use crate::commands::backup::newest_of_cluster;
-use crate::commands::cluster::setup::Kind;
-use crate::commands::cluster::site::Site;
 use crate::commands::cluster::{SecuritySummary, versions};
-use crate::commands::maintenance::quorum::Census;
-use crate::exit::{CommandResult, FAILED, Failure, OK};
-use crate::show;
 
 /// A daily backup, and the time that it may take.
 const MAX_BACKUP_AGE_MS: u64 = 26 * 3_600_000;

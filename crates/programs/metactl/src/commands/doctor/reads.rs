@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
+use ctl_client::{client::RawStore, exit::Failure};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use kv_types::{
     KeyRange, KeyValue, Op, OpReply, RangeReply, RangeRequest, Revision, Txn, limits::MAX_TXN_OPS,
 };
 use records::Reader as _;
-
-use crate::{client::RawStore, exit::Failure};
 
 /// The keys in one page.
 const PAGE_KEYS: i64 = 2_000;
@@ -27,7 +26,7 @@ pub(crate) struct At<'a> {
 impl<'a> At<'a> {
     /// Selects the current revision, with a linearizable read.
     pub(crate) async fn now(store: &'a RawStore) -> Result<Self, Failure> {
-        let revision = crate::client::load_from(store, records::Scope::nodes()).await?.revision();
+        let revision = ctl_client::client::load_from(store, records::Scope::nodes()).await?.revision();
         Ok(Self { store, revision })
     }
 

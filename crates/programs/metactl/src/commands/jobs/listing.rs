@@ -6,18 +6,17 @@ use std::{
 };
 
 use clap::Args;
+use ctl_client::{
+    cli::{Globals, duration},
+    exit::CommandResult,
+    show::{self, Frame, Table, Watch},
+};
 use records::{
     View,
     listing::{Filter, Kind, Order, Query, Row, parse_label, parse_state, parse_time},
     record::JobState,
 };
 use serde_json::Value;
-
-use crate::{
-    cli::{Globals, duration},
-    exit::CommandResult,
-    show::{self, Frame, Table, Watch},
-};
 
 /// The number of rows that a table on a terminal shows without `--limit`.
 const TERMINAL_ROWS: usize = 50;

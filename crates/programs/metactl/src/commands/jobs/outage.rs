@@ -5,16 +5,15 @@
 use std::{collections::BTreeSet, io};
 
 use clap::ArgMatches;
-use records::JobId;
-use rest_types::OutageReport;
-use serde_json::json;
-
-use crate::{
+use ctl_client::{
     cli::Globals,
     client::JobName,
     exit::{CommandResult, Failure, OK, PIPE_CLOSED},
     show::{self, Tone},
 };
+use records::JobId;
+use rest_types::OutageReport;
+use serde_json::json;
 
 /// True for the commands that use the last known records during an outage.
 pub(crate) fn accepts_stale(matches: &ArgMatches) -> bool {

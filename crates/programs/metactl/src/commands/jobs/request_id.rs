@@ -23,7 +23,7 @@ impl RequestId {
     /// Returns the id of a request. A dispatcher compares only ids, so this one ends in a digest of the `change`. A script
     /// can therefore give all its commands the same key.
     pub(crate) fn of(&self, change: &impl Serialize) -> String {
-        let digest = blake3::hash(crate::show::json(change).to_string().as_bytes()).to_hex();
+        let digest = blake3::hash(ctl_client::show::json(change).to_string().as_bytes()).to_hex();
         format!("{}.{}", self.request_id.as_ref().unwrap_or(&self.random), &digest[..12])
     }
 

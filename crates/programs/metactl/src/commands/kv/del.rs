@@ -1,6 +1,12 @@
 //! Implements `metactl del`: deletes a key or a range of keys.
 
 use clap::Args;
+use ctl_client::{
+    cli::Globals,
+    exit::{CommandResult, Failure, NOT_FOUND, OK},
+    show,
+    store::Store,
+};
 use etcd_api::convert::{delete_request_to_wire, txn_to_wire};
 use etcd_api::pb::etcdserverpb::{self as pb, response_op::Response};
 use kv_types::{DeleteRangeRequest, Op};
@@ -8,12 +14,6 @@ use records::kinds::protection::including_records;
 use serde_json::json;
 
 use super::keys::Keys;
-use crate::{
-    cli::Globals,
-    exit::{CommandResult, Failure, NOT_FOUND, OK},
-    show,
-    store::Store,
-};
 
 const EXAMPLES: &str = "Examples:
   metactl del /app/color

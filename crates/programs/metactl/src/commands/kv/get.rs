@@ -1,17 +1,17 @@
 //! Implements `metactl get`: reads a key or a range of keys.
 
 use clap::{Args, ValueEnum};
-use etcd_api::{convert::range_request_to_wire, pb::etcdserverpb as pb};
-use kv_types::{RangeRequest, SortOrder, SortTarget};
-use serde_json::json;
-
-use super::keys::Keys;
-use crate::{
+use ctl_client::{
     cli::Globals,
     exit::{CommandResult, NOT_FOUND, OK},
     show,
     store::Store,
 };
+use etcd_api::{convert::range_request_to_wire, pb::etcdserverpb as pb};
+use kv_types::{RangeRequest, SortOrder, SortTarget};
+use serde_json::json;
+
+use super::keys::Keys;
 
 const EXAMPLES: &str = "Examples:
   metactl get /app/color

@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use clap::Subcommand;
-use etcd_api::pb::etcdserverpb as pb;
-use serde_json::json;
-use tokio_stream::wrappers::ReceiverStream;
-
-use crate::{
+use ctl_client::{
     cli::Globals,
     exit::{CommandResult, Failure, NOT_FOUND, OK},
     show,
     store::Store,
-    txn_text::lease_id,
 };
+use etcd_api::pb::etcdserverpb as pb;
+use serde_json::json;
+use tokio_stream::wrappers::ReceiverStream;
+
+use crate::txn_text::lease_id;
 
 const EXAMPLES: &str = "Examples:
   metactl lease grant 60

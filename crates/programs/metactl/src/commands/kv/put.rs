@@ -3,17 +3,17 @@
 use std::io::Read as _;
 
 use clap::Args;
-use etcd_api::pb::etcdserverpb as pb;
-use etcd_api::status::{ErrorClass, classify};
-use serde_json::json;
-
-use crate::{
+use ctl_client::{
     cli::Globals,
     exit::{CommandResult, Failure, OK},
     show,
     store::Store,
-    txn_text::lease_id,
 };
+use etcd_api::pb::etcdserverpb as pb;
+use etcd_api::status::{ErrorClass, classify};
+use serde_json::json;
+
+use crate::txn_text::lease_id;
 
 const EXAMPLES: &str = "Examples:
   metactl put /app/color blue

@@ -3,17 +3,17 @@
 use std::io::Read as _;
 
 use clap::Args;
-use etcd_api::{convert::txn_to_wire, pb::etcdserverpb as pb};
-use pb::response_op::Response;
-use serde_json::{Value, json};
-
-use crate::{
+use ctl_client::{
     cli::Globals,
     exit::{CommandResult, Failure, OK},
     show,
     store::Store,
-    txn_text,
 };
+use etcd_api::{convert::txn_to_wire, pb::etcdserverpb as pb};
+use pb::response_op::Response;
+use serde_json::{Value, json};
+
+use crate::txn_text;
 
 const EXAMPLES: &str =
     "The transaction has three sections: compares, success requests and failure requests. Write one item per line, and

@@ -3,18 +3,18 @@
 use std::time::Duration;
 
 use clap::Args;
+use ctl_client::{
+    cli::Globals,
+    exit::{CommandResult, Failure, OK},
+    show,
+    store::Store,
+};
 use etcd_api::pb::{etcdserverpb as pb, mvccpb};
 use retry_policy::Policy;
 use serde_json::json;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::keys::Keys;
-use crate::{
-    cli::Globals,
-    exit::{CommandResult, Failure, OK},
-    show,
-    store::Store,
-};
 
 const EXAMPLES: &str = "Examples:
   metactl watch /app/ --prefix
@@ -48,7 +48,7 @@ impl Watch {
             let store = Store::connect(globals).await?;
             let Some(status) = self.follow(globals, &store, &mut from).await? else { return Ok(OK) };
             let failure = store.diagnosed(globals, &status).await;
-            if failure.code != crate::exit::UNAVAILABLE {
+            if failure.code != ctl_client::exit::UNAVAILABLE {
                 return Err(failure);
             }
             eprintln!("metactl: {failure}; reconnecting");

@@ -1,16 +1,15 @@
 //! Implements `metactl alarm`: lists and clears the alarms that block writes.
 
 use clap::Subcommand;
-use etcd_api::pb::etcdserverpb as pb;
-use etcd_api::pb::etcdserverpb::alarm_request::AlarmAction;
-use serde_json::json;
-
-use crate::{
+use ctl_client::{
     cli::Globals,
     exit::{CommandResult, OK},
     show,
     store::Store,
 };
+use etcd_api::pb::etcdserverpb as pb;
+use etcd_api::pb::etcdserverpb::alarm_request::AlarmAction;
+use serde_json::json;
 
 const EXAMPLES: &str = "\
 NOSPACE means that a disk or the quota is full. It clears automatically once there is free space.
@@ -47,7 +46,7 @@ pub(crate) async fn send(
     store: &Store,
     action: AlarmAction,
     alarm: &pb::AlarmMember,
-) -> Result<Vec<pb::AlarmMember>, crate::exit::Failure> {
+) -> Result<Vec<pb::AlarmMember>, ctl_client::exit::Failure> {
     let request = pb::AlarmRequest { action: action.into(), member_id: alarm.member_id, alarm: alarm.alarm };
     Ok(store.call("alarm list", store.maintenance().alarm(request)).await?.alarms)
 }

@@ -1,16 +1,15 @@
 //! Implements `metactl compact`: discards the key history below a revision.
 
 use clap::Args;
-use etcd_api::{convert::range_request_to_wire, pb::etcdserverpb as pb};
-use kv_types::RangeRequest;
-use serde_json::json;
-
-use crate::{
+use ctl_client::{
     cli::Globals,
     exit::{CommandResult, Failure},
     show,
     store::Store,
 };
+use etcd_api::{convert::range_request_to_wire, pb::etcdserverpb as pb};
+use kv_types::RangeRequest;
+use serde_json::json;
 
 /// Discard the key history below a revision. Current values are kept, and disk space is reclaimed automatically.
 #[derive(Debug, Args)]

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use clap::Args;
-use etcd_api::pb::etcdserverpb as pb;
-use serde_json::json;
-
-use super::endpoint::Replicas;
-use crate::{
+use ctl_client::{
     cli::{Globals, duration},
     exit::{CommandResult, Failure, OK},
     show,
     store::Store,
 };
+use etcd_api::pb::etcdserverpb as pb;
+use serde_json::json;
+
+use super::endpoint::Replicas;
 
 /// Remove compacted keys and values from each replica's disk now. The replicas keep serving.
 #[derive(Debug, Args)]

@@ -3,21 +3,20 @@
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
-use etcd_api::{convert::range_request_to_wire, pb::etcdserverpb as pb, socket_url::preferred_url};
-use futures_util::future::join_all;
-use kv_types::RangeRequest;
-use serde_json::{Value, json};
-
-use super::{
-    member::Members,
-    quorum::{Census, local_members, status_of},
-};
-use crate::{
+use ctl_client::{
     cli::{Globals, duration},
+    client::{
+        members::Members,
+        quorum::{Census, local_members, status_of},
+    },
     exit::{CommandResult, Failure, OK, UNAVAILABLE},
     show,
     store::Store,
 };
+use etcd_api::{convert::range_request_to_wire, pb::etcdserverpb as pb, socket_url::preferred_url};
+use futures_util::future::join_all;
+use kv_types::RangeRequest;
+use serde_json::{Value, json};
 
 const EXAMPLES: &str = "Examples:
   metactl --endpoints 127.0.0.1:2379,127.0.0.1:3379 endpoint status

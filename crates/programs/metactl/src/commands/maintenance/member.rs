@@ -1,18 +1,17 @@
 //! Implements `metactl member`: lists and changes the store's membership.
 
 use clap::{Args, Subcommand};
-use etcd_api::pb::etcdserverpb as pb;
-use serde_json::{Value, json};
-use syntax::address::{host_port, strip_https};
-
-use crate::commands::cluster::setup::{Location, members};
-use crate::{
+use ctl_client::{
     address::without_scheme,
     cli::Globals,
+    client::members::Members,
     exit::{CommandResult, Failure, OK},
     show,
-    store::Store,
 };
+use etcd_api::pb::etcdserverpb as pb;
+use installer::setup::{Location, members};
+use serde_json::{Value, json};
+use syntax::address::{host_port, strip_https};
 
 const EXAMPLES: &str = "Examples:
   metactl member list
@@ -67,22 +66,22 @@ impl Member {
         let members = Members::load(globals).await?;
         let store = &members.store;
         let (message, left) = match self {
-            Self::List => return members.print(globals),
+            Self::List => return print(&members, globals),
             Self::Add(add) => return add.run(globals, &members).await,
             Self::Remove { member } => {
-                let member = members.find(&member)?;
+                let member = find(&members, &member)?;
                 let request = pb::MemberRemoveRequest { id: member.id };
                 let removed = store.call("member list", store.cluster().member_remove(request)).await?;
                 (format!("member {} removed", named(member)), removed.members)
             }
             Self::Update { member, peer } => {
-                let member = members.find(&member)?;
+                let member = find(&members, &member)?;
                 let request = pb::MemberUpdateRequest { id: member.id, peer_ur_ls: vec![peer_url(&peer)?] };
                 let updated = store.call("member list", store.cluster().member_update(request)).await?;
                 (format!("member {} updated", named(member)), updated.members)
             }
             Self::Promote { member } => {
-                let member = members.find(&member)?;
+                let member = find(&members, &member)?;
                 let request = pb::MemberPromoteRequest { id: member.id };
                 let promoted = store.call("member list", store.cluster().member_promote(request)).await?;
                 (format!("member {} promoted", named(member)), promoted.members)
@@ -126,70 +125,46 @@ impl Add {
     }
 }
 
-/// The member list, with the connection that it was read through.
-pub(crate) struct Members {
-    /// The replica that served the list.
-    pub store: Store,
-    /// The members, ordered by id.
-    pub all: Vec<pb::Member>,
-    header: Option<pb::ResponseHeader>,
+/// Finds a member by name, by hexadecimal id or by peer address. The store knows no name of a member that has not
+/// started, so the cluster directory is asked for its address.
+pub(super) fn find<'a>(members: &'a Members, text: &str) -> Result<&'a pb::Member, Failure> {
+    // An empty variable must not select a member that has no name yet.
+    let by_name = members.all.iter().find(|member| !text.is_empty() && member.name == text);
+    let id = u64::from_str_radix(text.trim_start_matches("0x"), 16).ok();
+    let at = |peer: &str| members.all.iter().find(|member| address(member) == Some(peer));
+    let unstarted = || {
+        let listed = members::listed(&Location::of_environment().path().ok()?).ok()?;
+        at(&listed.iter().find(|it| it.name == text)?.second_address()?)
+            .filter(|member| member.name.is_empty())
+    };
+    let found = by_name.or_else(|| members.all.iter().find(|member| Some(member.id) == id));
+    let found = found.or_else(|| at(without_scheme(text))).or_else(unstarted);
+    found.ok_or_else(|| {
+        let label = |member: &pb::Member| match address(member).filter(|_| member.name.is_empty()) {
+            Some(peer) => format!("{} (unstarted, at {peer})", named(member)),
+            None => named(member),
+        };
+        let names: Vec<_> = members.all.iter().map(label).collect();
+        Failure::not_found(format!("there is no member {text}; the members are {}", names.join(", ")))
+    })
 }
 
-impl Members {
-    /// Reads the member list linearizably, which needs a quorum.
-    pub(crate) async fn load(globals: &Globals) -> Result<Self, Failure> {
-        let store = Store::connect(globals).await?;
-        let request = pb::MemberListRequest { linearizable: true };
-        let reply = store.call("", store.cluster().member_list(request)).await?;
-        Ok(Self { store, all: reply.members, header: reply.header })
-    }
-
-    /// The id of the cluster that served the list.
-    pub(crate) fn cluster_id(&self) -> u64 {
-        self.header.map_or(0, |header| header.cluster_id)
-    }
-
-    /// Finds a member by name, by hexadecimal id or by peer address. The store knows no name of a member that has not
-    /// started, so the cluster directory is asked for its address.
-    pub(crate) fn find(&self, text: &str) -> Result<&pb::Member, Failure> {
-        // An empty variable must not select a member that has no name yet.
-        let by_name = self.all.iter().find(|member| !text.is_empty() && member.name == text);
-        let id = u64::from_str_radix(text.trim_start_matches("0x"), 16).ok();
-        let at = |peer: &str| self.all.iter().find(|member| address(member) == Some(peer));
-        let unstarted = || {
-            let listed = members::listed(&Location::of_environment().path().ok()?).ok()?;
-            at(&listed.iter().find(|it| it.name == text)?.second_address()?)
-                .filter(|member| member.name.is_empty())
-        };
-        let found = by_name.or_else(|| self.all.iter().find(|member| Some(member.id) == id));
-        let found = found.or_else(|| at(without_scheme(text))).or_else(unstarted);
-        found.ok_or_else(|| {
-            let label = |member: &pb::Member| match address(member).filter(|_| member.name.is_empty()) {
-                Some(peer) => format!("{} (unstarted, at {peer})", named(member)),
-                None => named(member),
-            };
-            let names: Vec<_> = self.all.iter().map(label).collect();
-            Failure::not_found(format!("there is no member {text}; the members are {}", names.join(", ")))
-        })
-    }
-
-    fn print(&self, globals: &Globals) -> CommandResult {
-        let members: Vec<_> = self.all.iter().map(member_json).collect();
-        let list = json!({ "header": show::header(self.header.as_ref()), "members": members });
-        let row = |member: &pb::Member| {
-            let status = if member.name.is_empty() { "unstarted" } else { "started" };
-            vec![
-                format!("{:x}", member.id),
-                status.to_owned(),
-                member.name.clone(),
-                member.peer_ur_ls.join(","),
-                member.client_ur_ls.join(","),
-                member.is_learner.to_string(),
-            ]
-        };
-        let rows: Vec<_> = self.all.iter().map(row).collect();
-        show::rows(globals, &list, &["id", "status", "name", "peer-urls", "client-urls", "learner"], &rows)
-    }
+fn print(members: &Members, globals: &Globals) -> CommandResult {
+    let objects: Vec<_> = members.all.iter().map(member_json).collect();
+    let list = json!({ "header": show::header(members.header.as_ref()), "members": objects });
+    let row = |member: &pb::Member| {
+        let status = if member.name.is_empty() { "unstarted" } else { "started" };
+        vec![
+            format!("{:x}", member.id),
+            status.to_owned(),
+            member.name.clone(),
+            member.peer_ur_ls.join(","),
+            member.client_ur_ls.join(","),
+            member.is_learner.to_string(),
+        ]
+    };
+    let rows: Vec<_> = members.all.iter().map(row).collect();
+    show::rows(globals, &list, &["id", "status", "name", "peer-urls", "client-urls", "learner"], &rows)
 }
 
 fn member_json(member: &pb::Member) -> Value {

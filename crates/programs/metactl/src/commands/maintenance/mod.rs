@@ -6,5 +6,4 @@ pub(crate) mod defrag;
 pub(crate) mod endpoint;
 pub(crate) mod member;
 pub(crate) mod move_leader;
-pub(super) mod quorum;
 pub(crate) mod snapshot;

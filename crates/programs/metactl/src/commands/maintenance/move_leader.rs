@@ -1,17 +1,18 @@
 //! Implements `metactl move-leader`: transfers Raft leadership.
 
 use clap::Args;
-use etcd_api::pb::etcdserverpb as pb;
-use etcd_api::socket_url::preferred_url;
-use serde_json::json;
-
-use super::{member::Members, quorum::status_of};
-use crate::{
+use ctl_client::{
     cli::Globals,
+    client::{members::Members, quorum::status_of},
     exit::{CommandResult, Failure},
     show,
     store::Store,
 };
+use etcd_api::pb::etcdserverpb as pb;
+use etcd_api::socket_url::preferred_url;
+use serde_json::json;
+
+use super::member;
 
 /// Transfer leadership to another member. The endpoints need not include the current leader.
 #[derive(Debug, Args)]
@@ -24,7 +25,7 @@ pub(crate) struct MoveLeader {
 impl MoveLeader {
     pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let members = Members::load(globals).await?;
-        let to = members.find(&self.to)?;
+        let to = member::find(&members, &self.to)?;
         let status_response = status_of(globals, &members.store.endpoint).await?;
         let leader = members.all.iter().find(|member| member.id == status_response.leader);
         let Some(address) = leader.and_then(|leader| preferred_url(&leader.client_ur_ls)) else {

@@ -3,15 +3,15 @@
 use std::num::NonZeroUsize;
 
 use clap::Args;
-use records::record::Enforcement;
-
-use crate::commands::jobs::report::pairs;
-use crate::{
+use ctl_client::{
     cli::Globals,
     client::{NodeState, NodeSummary, Presence},
     exit::{CommandResult, Failure},
     show::{self, Frame, Table},
 };
+use records::record::Enforcement;
+
+use crate::commands::jobs::report::pairs;
 
 const COLUMNS: [&str; 15] = [
     "node",

@@ -5,16 +5,16 @@ mod list;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use ctl_client::{
+    cli::{Globals, duration},
+    exit::{CommandResult, Failure, OK},
+    show,
+};
 use records::{JobId, PackageId};
 use serde_json::json;
 use tokio::time::Instant;
 
 use self::list::List;
-use crate::{
-    cli::{Globals, duration},
-    exit::{CommandResult, Failure, OK},
-    show,
-};
 
 /// List dispatchers and nodes, and cordon or drain nodes.
 #[derive(Debug, Subcommand)]

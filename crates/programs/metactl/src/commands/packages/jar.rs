@@ -3,15 +3,15 @@
 use std::path::PathBuf;
 
 use clap::Subcommand;
-use flink_api::{answers::JarFile, upload::jar_id};
-use serde_json::json;
-
-use super::selection::Selection;
-use crate::{
+use ctl_client::{
     cli::Globals,
     exit::{CommandResult, Failure},
     show::{self, Frame},
 };
+use flink_api::{answers::JarFile, upload::jar_id};
+use serde_json::json;
+
+use super::selection::Selection;
 
 const EXAMPLES: &str = "Examples:
   jar=$(metactl jar upload target/job.jar)

@@ -1,8 +1,7 @@
 //! Defines the flags that `icp list` and `jar list` share.
 
 use clap::Args;
-
-use crate::show::{Table, Watch};
+use ctl_client::show::{Table, Watch};
 
 /// Selects the rows of a list by name and by number.
 #[derive(Debug, Args)]

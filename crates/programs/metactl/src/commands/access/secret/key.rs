@@ -3,14 +3,15 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use ctl_client::{
+    cli::Globals,
+    exit::{CONFLICT, CommandResult, Failure},
+    show,
+};
+use installer::setup::{Issuer, Location, REMOVED_KEY_FILE, read_keys};
 use serde_json::json;
 use server_runtime::config::expand_path;
 use tls_kit::secrets::KeyRing;
-
-use crate::cli::Globals;
-use crate::commands::cluster::setup::{Issuer, Location, REMOVED_KEY_FILE, read_keys};
-use crate::exit::{CONFLICT, CommandResult, Failure};
-use crate::show;
 
 const EXAMPLES: &str = "To rotate the key:
   metactl secret key add && metactl cluster push

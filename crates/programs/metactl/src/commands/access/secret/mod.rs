@@ -5,12 +5,13 @@ mod key;
 use std::io::{self, IsTerminal as _, Read as _};
 
 use clap::Subcommand;
+use ctl_client::{
+    cli::Globals,
+    exit::{CommandResult, FAILED, Failure, OK},
+    show,
+};
 use records::secrets::{MAX_VALUE_BYTES, check_name};
 use rest_types::{Reencrypted, SecretRow};
-
-use crate::cli::Globals;
-use crate::exit::{CommandResult, FAILED, Failure, OK};
-use crate::show;
 
 const EXAMPLES: &str = "Examples:
   metactl secret put db-password                  prompts for the value

@@ -4,12 +4,14 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use clap::Args;
+use ctl_client::{
+    exit::{CONFLICT, CommandResult, DIFFERS, Failure, JOB_FAILED, OK},
+    show,
+};
 use records::TriggerId;
 use records::record::{Job, JobState, display_wait_reason};
 
 use super::item::{Item, Response};
-use crate::exit::{CONFLICT, CommandResult, DIFFERS, Failure, JOB_FAILED, OK};
-use crate::show;
 
 /// How long the run of a check may wait for a node. Once it has started, it has a time limit of its own.
 const START_TIMEOUT: Duration = Duration::from_secs(600);

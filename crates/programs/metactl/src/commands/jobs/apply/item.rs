@@ -3,6 +3,14 @@
 use std::path::Path;
 use std::{fmt, io};
 
+use ctl_client::{
+    cli::{Globals, Retries},
+    client::{
+        packages::{FileOwner, RunPackages},
+        preview_with_stub,
+    },
+    exit::{Failure, JOB_FAILED, NOT_FOUND, USAGE},
+};
 use records::TriggerId;
 use records::deployments::Changed;
 use records::record::{DeploymentPolicy, SchedulePolicy};
@@ -11,13 +19,9 @@ use rest_types::{DeploymentRequest, RunRequest, ScheduleRequest};
 use serde::Serialize;
 
 use super::jar::LocalJar;
-use crate::cli::{Globals, Retries};
-use crate::client::packages::{FileOwner, RunPackages};
-use crate::client::preview_with_stub;
 use crate::commands::jobs::job_file::{JobFile, Settings};
 use crate::commands::jobs::request_id::RequestId;
 use crate::commands::jobs::{deployment, schedule};
-use crate::exit::{Failure, JOB_FAILED, NOT_FOUND, USAGE};
 
 /// Query parameters. Those without a value are not sent.
 pub(crate) type Query = Vec<(&'static str, Option<String>)>;

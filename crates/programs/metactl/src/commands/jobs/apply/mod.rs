@@ -9,6 +9,10 @@ mod summary;
 use std::path::PathBuf;
 
 use clap::Args;
+use ctl_client::{
+    cli::Globals,
+    exit::{CommandResult, Failure, OK},
+};
 use futures_util::{StreamExt as _, future::join_all, stream};
 
 use self::checks::Checked;
@@ -17,8 +21,6 @@ pub(crate) use self::item::{Item, Query, Response, flag};
 use self::sources::Definition;
 use self::summary::Summary;
 use super::deployment::Wait;
-use crate::cli::Globals;
-use crate::exit::{CommandResult, Failure, OK};
 
 /// With `--plan`, each check starts a JobManager.
 const CONCURRENT_CHECKS: usize = 4;

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use ctl_client::exit::Failure;
 use records::record::{DeploymentPolicy, SchedulePolicy};
 use syntax::yaml::Pair;
 
 use crate::commands::jobs::job_file::{JobFile, Settings, documents, local_inputs, read_text};
-use crate::exit::Failure;
 
 const MAX_FILES: usize = 10_000;
 /// Entries of any kind, including build outputs.

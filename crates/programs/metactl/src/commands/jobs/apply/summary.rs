@@ -3,16 +3,18 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use ctl_client::{
+    cli::Globals,
+    exit::{CommandResult, Failure},
+    show,
+};
 use records::ownership::team_owner;
 use records::record::{DeploymentPolicy, SchedulePolicy};
 use serde::Serialize;
 use serde_json::Value;
 
 use super::item::{Item, Response};
-use crate::cli::Globals;
 use crate::commands::jobs::job_file::Settings as _;
-use crate::exit::{CommandResult, Failure};
-use crate::show;
 
 #[derive(Serialize)]
 #[serde(rename_all = "kebab-case")]

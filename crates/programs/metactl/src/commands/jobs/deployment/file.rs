@@ -1,10 +1,10 @@
 //! Reads the settings in a deployment's file.
 
+use ctl_client::exit::Failure;
 use records::Rejection;
 use records::record::{Autoscale, AutoscaleMode, DeploymentPolicy, SavepointFormat, UpgradeMode};
 
 use crate::commands::jobs::job_file::{Entry, Settings};
-use crate::exit::Failure;
 
 impl Settings for DeploymentPolicy {
     const KIND: &str = "deployment";

@@ -10,6 +10,11 @@ mod wait;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use ctl_client::{
+    cli::Globals,
+    exit::{CommandResult, Failure, OK},
+    show,
+};
 use records::{JobId, deployments::check_name};
 
 pub(crate) use self::report::{differences, print_change};
@@ -18,11 +23,6 @@ use super::apply::{Checks, Item, Query, Response, flag};
 use super::job_file::JobFile;
 use super::logs::{self, LogOptions};
 use super::request_id::RequestId;
-use crate::{
-    cli::Globals,
-    exit::{CommandResult, Failure, OK},
-    show,
-};
 
 const EXAMPLES: &str = "Examples:
   metactl deployment apply -f prices.yaml --dry-run

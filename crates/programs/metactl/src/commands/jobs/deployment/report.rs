@@ -2,15 +2,15 @@
 
 use std::io;
 
-use records::deployments::{Changed, DeploymentHealth, Difference, policy_fields};
-use rest_types::{DeploymentDetails, DeploymentRow, Deployments, GenerationRow};
-
-use crate::commands::jobs::report::{print_indented, print_script};
-use crate::{
+use ctl_client::{
     cli::Globals,
     exit::{CommandResult, OK},
     show::{self, Tone},
 };
+use records::deployments::{Changed, DeploymentHealth, Difference, policy_fields};
+use rest_types::{DeploymentDetails, DeploymentRow, Deployments, GenerationRow};
+
+use crate::commands::jobs::report::{print_indented, print_script};
 
 /// The widest note in a table. `describe` has the whole text of the deployment's own.
 const MAX_NOTE_CHARS: usize = 160;

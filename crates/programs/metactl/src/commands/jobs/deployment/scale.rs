@@ -2,11 +2,11 @@
 
 use clap::Args;
 use clap::value_parser;
+use ctl_client::{cli::Globals, exit::CommandResult, show};
 use rest_types::DeploymentDetails;
 
 use super::wait::{Wait, failed};
 use super::{Name, RequestId, report, with_check};
-use crate::{cli::Globals, exit::CommandResult, show};
 
 #[derive(Debug, Args)]
 pub(crate) struct Scale {

@@ -3,16 +3,15 @@
 use std::time::Duration;
 
 use clap::Args;
-use records::deployments::check_name;
-use records::pruning::{StateRow, StateStatus};
-use rest_types::StateReport;
-use syntax::duration;
-
-use crate::{
+use ctl_client::{
     cli::Globals,
     exit::{CommandResult, Failure, OK},
     show,
 };
+use records::deployments::check_name;
+use records::pruning::{StateRow, StateStatus};
+use rest_types::StateReport;
+use syntax::duration;
 
 #[derive(Debug, Args)]
 pub(crate) struct StateOptions {

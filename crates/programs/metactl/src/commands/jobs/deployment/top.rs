@@ -1,16 +1,15 @@
 //! Implements `metactl deployment top`: the latest sample of one deployment's operators, or the totals of all.
 
 use clap::Args;
-use records::deployments::{DeploymentHealth, check_name};
-use records::progress::{OperatorSample, Sample};
-use rest_types::{DeploymentMetrics, DeploymentRow};
-use serde_json::json;
-
-use crate::{
+use ctl_client::{
     cli::Globals,
     exit::{CommandResult, Failure},
     show::{self, Frame, Report, Table, Tone, Watch},
 };
+use records::deployments::{DeploymentHealth, check_name};
+use records::progress::{OperatorSample, Sample};
+use rest_types::{DeploymentMetrics, DeploymentRow};
+use serde_json::json;
 
 /// The columns that an operator and a whole job have in common.
 const FIGURES: [&str; 6] = ["in/s", "out/s", "lag", "watermark-delay", "busy", "backpressured"];

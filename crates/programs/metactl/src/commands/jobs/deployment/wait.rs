@@ -3,15 +3,14 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use records::deployments::Status;
-use rest_types::{DeploymentDetails, GenerationResult};
-use tokio::sync::Semaphore;
-
-use crate::{
+use ctl_client::{
     cli::{Globals, duration},
     exit::{CONFLICT, CommandResult, Failure, JOB_FAILED, NOT_FOUND, OK, UNAVAILABLE},
     show,
 };
+use records::deployments::Status;
+use rest_types::{DeploymentDetails, GenerationResult};
+use tokio::sync::Semaphore;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Several waits poll less often, by up to this factor.

@@ -8,14 +8,16 @@ use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
+use ctl_client::{
+    cli::Globals,
+    client::WorkDir,
+    exit::{CONFLICT, CommandResult, Failure, NOT_FOUND, USAGE},
+    show,
+};
 use rest_types::{WorkFile, WorkFileKind, WorkPath};
 use serde::Serialize;
 
 use super::{FileOptions, TRIMMED, child_of, shown};
-use crate::cli::Globals;
-use crate::client::WorkDir;
-use crate::exit::{CONFLICT, CommandResult, Failure, NOT_FOUND, USAGE};
-use crate::show;
 
 /// The result of a copy.
 #[derive(Debug, Default, Serialize)]

@@ -5,13 +5,14 @@ mod copy;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use ctl_client::{
+    cli::Globals,
+    client::WorkDir,
+    exit::{CommandResult, Failure, OK},
+    show,
+};
 use records::JobId;
 use rest_types::{WorkFile, WorkFileKind, WorkPath};
-
-use crate::cli::Globals;
-use crate::client::WorkDir;
-use crate::exit::{CommandResult, Failure, OK};
-use crate::show;
 
 const TRIMMED: &str = "the node has deleted some of this attempt's files to free disk space";
 

@@ -1,6 +1,7 @@
 //! Implements `metactl job list`.
 
 use clap::Args;
+use ctl_client::{cli::Globals, exit::CommandResult, show};
 use records::{
     View,
     listing::{Kind, Row},
@@ -10,7 +11,6 @@ use crate::commands::jobs::{
     listing::{Layout, ListOptions, common_cells},
     report::JobSummary,
 };
-use crate::{cli::Globals, exit::CommandResult, show};
 
 const EXAMPLES: &str = "Examples:
   metactl job list --state RUNNING --node jobmaster-1

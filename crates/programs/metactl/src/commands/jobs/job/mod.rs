@@ -3,18 +3,18 @@
 mod list;
 
 use clap::{Args, Subcommand};
+use ctl_client::{
+    cli::Globals,
+    client::JobName,
+    exit::{CommandResult, OK, UNAVAILABLE},
+    show,
+};
 use records::JobId;
 
 use super::{
     files::{self, FileOptions},
     logs::{self, LogOptions},
-    report::{Cause, JobSummary, describe, pairs, print_fields},
-};
-use crate::{
-    cli::Globals,
-    client::JobName,
-    exit::{CommandResult, OK, UNAVAILABLE},
-    show,
+    report::{Cause, Headline, JobSummary, describe, pairs, print_fields},
 };
 
 const EXAMPLES: &str = "Examples:
@@ -133,7 +133,7 @@ async fn status(globals: &Globals, id: &JobId) -> CommandResult {
     }
     let mut object = show::json(&summary);
     object["labels"] = pairs(&report.options().labels).into();
-    report.verdict().print()?;
+    Headline::of(&report).print()?;
     print_fields(&object, &FIELDS)?;
     for (name, exit) in [("exit", summary.exit), ("mainFailure", summary.main_failure)] {
         exit.map(|exit| Cause::of(exit).print(name)).transpose()?;

@@ -5,11 +5,11 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
+use ctl_client::exit::Failure;
 use flink_api::spelling::nearest;
 use syntax::yaml::{Node, Pair};
 
 use super::flink_list;
-use crate::exit::Failure;
 
 /// The most entries of a mapping after its aliases are expanded.
 const MAX_ENTRIES: usize = 1000;

@@ -6,6 +6,7 @@ mod text;
 
 use std::path::{Path, PathBuf};
 
+use ctl_client::{client::packages::Input, exit::Failure};
 use records::Rejection;
 use records::record::{ENV_PREFIX, OptionDefinition, OptionKind, RunOptions};
 use rest_types::RunRequest;
@@ -14,8 +15,6 @@ use syntax::yaml::Pair;
 
 pub(crate) use self::entry::Entry;
 pub(crate) use self::text::{documents, read_text};
-use crate::client::packages::Input;
-use crate::exit::Failure;
 
 /// The keys of `run` besides those of the [`RunOptions`].
 const RUN_KEYS: [&str; 10] = [

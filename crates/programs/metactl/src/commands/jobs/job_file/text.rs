@@ -4,9 +4,8 @@ use std::fmt::Display;
 use std::io::Read as _;
 use std::path::Path;
 
+use ctl_client::exit::Failure;
 use syntax::yaml::{Documents, Pair, ScanError};
-
-use crate::exit::Failure;
 
 const MAX_BYTES: usize = 64 << 10;
 

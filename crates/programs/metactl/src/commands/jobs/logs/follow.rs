@@ -2,13 +2,7 @@
 
 use std::{ops::ControlFlow, pin::pin, time::Duration};
 
-use records::{
-    JobId, Scope,
-    keys::JobKey,
-    record::{Attempt, Job},
-};
-
-use crate::{
+use ctl_client::{
     cli::Globals,
     client::{
         find_job,
@@ -16,6 +10,11 @@ use crate::{
     },
     exit::{Failure, NOT_FOUND, PIPE_CLOSED, UNAVAILABLE},
     show,
+};
+use records::{
+    JobId, Scope,
+    keys::JobKey,
+    record::{Attempt, Job},
 };
 
 /// Interval between polls for new output. There is no notification when a job writes.

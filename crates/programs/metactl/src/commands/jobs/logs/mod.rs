@@ -3,11 +3,7 @@
 mod follow;
 
 use clap::Args;
-use records::{JobId, Scope, keys::JobKey, record::TaskManager};
-
-use self::follow::Follow;
-use super::listing::Time;
-use crate::{
+use ctl_client::{
     cli::Globals,
     client::{
         find_job,
@@ -16,6 +12,10 @@ use crate::{
     exit::{CommandResult, Failure, OK},
     show,
 };
+use records::{JobId, Scope, keys::JobKey, record::TaskManager};
+
+use self::follow::Follow;
+use super::listing::Time;
 
 /// The flags that `job logs` and `run logs` share.
 #[derive(Debug, Args)]

@@ -2,6 +2,15 @@
 
 use std::io;
 
+use ctl_client::{
+    cli::Globals,
+    client::{
+        Report,
+        output::{Source, Tail, tail},
+    },
+    exit::{CommandResult, Failure, OK},
+    show::{self, Table, Tone},
+};
 use records::{
     JobId, TriggerId,
     applications::TaskManagerRow,
@@ -11,18 +20,9 @@ use records::{
 use serde_json::json;
 
 use super::{
-    Cause,
+    Cause, Headline,
     fields::{print_indented, print_script},
     submission::Submission,
-};
-use crate::{
-    cli::Globals,
-    client::{
-        Report,
-        output::{Source, Tail, tail},
-    },
-    exit::{CommandResult, Failure, OK},
-    show::{self, Table, Tone},
 };
 
 /// The number of lines that are shown of each stream.
@@ -66,7 +66,7 @@ pub(crate) async fn describe(globals: &Globals, id: &JobId, name: &TriggerId) ->
             None => json!(null),
         };
         show::json_line(&json!({
-            "trigger": trigger, "job": id, "verdict": report.verdict(), "submission": submission,
+            "trigger": trigger, "job": id, "verdict": Headline::of(&report), "submission": submission,
             "script": script, "scriptError": script_error, "history": report.timeline,
             "snapshots": snapshots, "taskManagers": task_managers, "standbyJobManager": standby,
             "lastFailure": failure, "lastState": last_state,
@@ -78,7 +78,7 @@ pub(crate) async fn describe(globals: &Globals, id: &JobId, name: &TriggerId) ->
         None => [None, None],
     };
     show::at_once(|| {
-        report.verdict().print()?;
+        Headline::of(&report).print()?;
         show::line("")?;
         submission.print(&trigger, &report)?;
         print_script(script.as_deref(), script_error.as_deref())?;
@@ -209,7 +209,7 @@ struct LastFailure {
 impl LastFailure {
     fn of(report: &Report) -> Option<Self> {
         let mut attempts = report.timeline.iter().flat_map(|timeline| &timeline.attempts);
-        if let Some(cause) = report.cause() {
+        if let Some(cause) = Cause::of_report(report) {
             return Some(Self { title: "Failure", cause, attempt: attempts.next_back().map(|it| it.number) });
         }
         let job = &report.job.as_ref()?.job;

@@ -2,10 +2,10 @@
 
 use std::io;
 
+use ctl_client::{client::Report, show};
 use records::record::{Exit, ExitClass, JobState, RunResult};
 
 use super::fields::print_indented;
-use crate::{client::Report, show};
 
 /// Why a job or an attempt ended.
 pub(crate) struct Cause {
@@ -31,18 +31,16 @@ impl Cause {
         show::line(format!("{name}: {}", show::one_line(&self.headline)).trim_end())?;
         print_indented(self.text.lines())
     }
-}
 
-impl Report {
     /// Returns why the job or its main() failed. A cancellation is not a failure.
-    pub(crate) fn cause(&self) -> Option<Cause> {
-        if let Some(job) = self.job.as_ref().map(|job| &job.job) {
+    pub(crate) fn of_report(report: &Report) -> Option<Self> {
+        if let Some(job) = report.job.as_ref().map(|job| &job.job) {
             let exit = job.exit.as_ref().filter(|_| job.state == JobState::Failed);
-            return exit.or_else(|| job.main_failure()).map(Cause::of);
+            return exit.or_else(|| job.main_failure()).map(Self::of);
         }
-        match self.result()? {
+        match report.result()? {
             RunResult::FailureCause(cause) if ExitClass::parse(&cause.class) != Some(ExitClass::Canceled) => {
-                Some(Cause { headline: cause.class.clone(), text: cause.stack_trace.clone() })
+                Some(Self { headline: cause.class.clone(), text: cause.stack_trace.clone() })
             }
             RunResult::FailureCause(_) | RunResult::Jobid(_) => None,
         }

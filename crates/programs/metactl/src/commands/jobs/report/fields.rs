@@ -2,9 +2,8 @@
 
 use std::{collections::BTreeMap, io};
 
+use ctl_client::show::{self, Tone};
 use serde_json::Value;
-
-use crate::show::{self, Tone};
 
 /// Prints the fields `names` of an object as `name: value`, and omits those that are null or empty. Scripts match these
 /// lines, so the values are not aligned.

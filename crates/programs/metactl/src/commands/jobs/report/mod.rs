@@ -12,12 +12,13 @@ pub(crate) use self::{
     failure::Cause,
     fields::{pairs, print_fields, print_indented, print_script},
     summary::{JobSummary, RunSummary},
+    verdict::Headline,
 };
 
 /// Describes one problem of a deployment in one line.
 pub(crate) fn unhealthy_deployment(name: &str, problem: &records::record::Problem) -> String {
-    crate::show::one_line(&format!(
+    ctl_client::show::one_line(&format!(
         "deployment {name} is unhealthy: {}",
-        problem.describe(crate::show::now_ms())
+        problem.describe(ctl_client::show::now_ms())
     ))
 }

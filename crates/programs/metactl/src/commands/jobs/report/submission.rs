@@ -2,6 +2,10 @@
 
 use std::{collections::BTreeMap, io};
 
+use ctl_client::{
+    client::Report,
+    show::{self, Timestamp},
+};
 use records::{
     TriggerId,
     export::are_inputs_withheld,
@@ -11,10 +15,6 @@ use records::{
 use serde::Serialize;
 
 use super::pairs;
-use crate::{
-    client::Report,
-    show::{self, Timestamp},
-};
 
 /// The first section of `describe`.
 #[derive(Debug, Default, Serialize)]

@@ -1,5 +1,6 @@
 //! Defines what `status` and `list` print about a run or a job with `--output json`.
 
+use ctl_client::show::Timestamp;
 use records::{
     JobId, TriggerId,
     jobs::JobView,
@@ -8,8 +9,6 @@ use records::{
     runs::RunState,
 };
 use serde::Serialize;
-
-use crate::show::Timestamp;
 
 /// A run.
 #[derive(Serialize)]

@@ -2,6 +2,10 @@
 
 use std::{fmt, io};
 
+use ctl_client::{
+    client::Report,
+    show::{self, Tone},
+};
 use records::record::ExitClass;
 use records::{
     history::Timeline,
@@ -10,10 +14,7 @@ use records::{
 };
 use serde::Serialize;
 
-use crate::{
-    client::Report,
-    show::{self, Tone},
-};
+use super::failure::Cause;
 
 /// The first line of `status` and `describe`. It holds no age, so it changes only when the records do.
 #[derive(Debug, Serialize)]
@@ -26,6 +27,15 @@ pub(crate) struct Headline {
 }
 
 impl Headline {
+    /// Finds the state of a report's job, and its reason.
+    pub(crate) fn of(report: &Report) -> Self {
+        let (state, reason) = match (&report.job, &report.timeline) {
+            (Some(job), Some(timeline)) => (job.state().as_str(), reason(report, job, timeline)),
+            _ => without_job(report),
+        };
+        Self { state, reason: show::one_line(&reason), is_failure: Cause::of_report(report).is_some() }
+    }
+
     /// Prints the verdict to stdout, in colour on a terminal.
     pub(crate) fn print(&self) -> io::Result<()> {
         let tone = if self.is_failure { Some(Tone::Bad) } else { Tone::of_state(self.state) };
@@ -39,67 +49,48 @@ impl fmt::Display for Headline {
     }
 }
 
-impl Report {
-    /// Returns the state and its reason.
-    pub(crate) fn verdict(&self) -> Headline {
-        let (state, reason) = match (&self.job, &self.timeline) {
-            (Some(job), Some(timeline)) => (job.state().as_str(), self.reason(job, timeline)),
-            _ => self.without_job(),
-        };
-        Headline { state, reason: show::one_line(&reason), is_failure: self.cause().is_some() }
-    }
-
-    fn reason(&self, job: &JobView, timeline: &Timeline) -> String {
-        let last = timeline.attempts.last();
-        let attempt = last.map(|last| format!("attempt {} on node {}", last.number, last.node));
-        let place = attempt.as_ref().map(|attempt| format!(" ({attempt})")).unwrap_or_default();
-        let exit = job.job.exit.as_ref().and_then(|exit| exit.text.lines().next());
-        match (job.state(), &timeline.failure) {
-            (JobState::Failed, Some(failure)) => format!("{}{place}", failure.summary),
-            (JobState::Failed, None) => format!("the cause is not recorded{place}"),
-            (_, Some(failure)) => format!("main() failed after it submitted the job: {}", failure.summary),
-            (JobState::Canceled, None) => format!("{}{place}", exit.unwrap_or("the job was cancelled")),
-            (JobState::Finished, None) => {
-                let ran = last.and_then(|last| Some(last.ended?.saturating_sub(last.started)));
-                let ran = ran.map(|ms| format!(" after {}", show::span(ms))).unwrap_or_default();
-                let note = exit.map(|text| format!("; {text}")).unwrap_or_default();
-                format!("{} succeeded{ran}{note}", attempt.as_deref().unwrap_or("the job"))
-            }
-            (
-                JobState::Initializing | JobState::Running | JobState::Restarting | JobState::Cancelling,
-                None,
-            ) => {
-                let current = attempt.filter(|_| job.owner.is_some());
-                self.waiting
-                    .clone()
-                    .or(current)
-                    .unwrap_or_else(|| "waiting to be placed on a node".to_owned())
-            }
+fn reason(report: &Report, job: &JobView, timeline: &Timeline) -> String {
+    let last = timeline.attempts.last();
+    let attempt = last.map(|last| format!("attempt {} on node {}", last.number, last.node));
+    let place = attempt.as_ref().map(|attempt| format!(" ({attempt})")).unwrap_or_default();
+    let exit = job.job.exit.as_ref().and_then(|exit| exit.text.lines().next());
+    match (job.state(), &timeline.failure) {
+        (JobState::Failed, Some(failure)) => format!("{}{place}", failure.summary),
+        (JobState::Failed, None) => format!("the cause is not recorded{place}"),
+        (_, Some(failure)) => format!("main() failed after it submitted the job: {}", failure.summary),
+        (JobState::Canceled, None) => format!("{}{place}", exit.unwrap_or("the job was cancelled")),
+        (JobState::Finished, None) => {
+            let ran = last.and_then(|last| Some(last.ended?.saturating_sub(last.started)));
+            let ran = ran.map(|ms| format!(" after {}", show::span(ms))).unwrap_or_default();
+            let note = exit.map(|text| format!("; {text}")).unwrap_or_default();
+            format!("{} succeeded{ran}{note}", attempt.as_deref().unwrap_or("the job"))
+        }
+        (JobState::Initializing | JobState::Running | JobState::Restarting | JobState::Cancelling, None) => {
+            let current = attempt.filter(|_| job.owner.is_some());
+            report.waiting.clone().or(current).unwrap_or_else(|| "waiting to be placed on a node".to_owned())
         }
     }
+}
 
-    fn without_job(&self) -> (&'static str, String) {
-        let id = &self.job_id;
-        match self.result() {
-            _ if self.job_error.is_some() => {
-                ("UNREADABLE", format!("cannot read the record of job {id}: run metactl doctor"))
-            }
-            Some(RunResult::FailureCause(cause)) => {
-                let state = if ExitClass::parse(&cause.class) == Some(ExitClass::Canceled) {
-                    JobState::Canceled
-                } else {
-                    JobState::Failed
-                };
-                (state.as_str(), cause.stack_trace.lines().next().unwrap_or(&cause.class).to_owned())
-            }
-            Some(RunResult::Jobid(_)) => (
-                "COMPLETED",
-                "the job started, but its record has expired, so its final state is unknown".to_owned(),
-            ),
-            None if self.is_deleted() => {
-                ("DELETED", "the run was deleted, and its job has expired".to_owned())
-            }
-            None => ("IN_PROGRESS", format!("the record of job {id} is missing")),
+fn without_job(report: &Report) -> (&'static str, String) {
+    let id = &report.job_id;
+    match report.result() {
+        _ if report.job_error.is_some() => {
+            ("UNREADABLE", format!("cannot read the record of job {id}: run metactl doctor"))
         }
+        Some(RunResult::FailureCause(cause)) => {
+            let state = if ExitClass::parse(&cause.class) == Some(ExitClass::Canceled) {
+                JobState::Canceled
+            } else {
+                JobState::Failed
+            };
+            (state.as_str(), cause.stack_trace.lines().next().unwrap_or(&cause.class).to_owned())
+        }
+        Some(RunResult::Jobid(_)) => (
+            "COMPLETED",
+            "the job started, but its record has expired, so its final state is unknown".to_owned(),
+        ),
+        None if report.is_deleted() => ("DELETED", "the run was deleted, and its job has expired".to_owned()),
+        None => ("IN_PROGRESS", format!("the record of job {id} is missing")),
     }
 }

@@ -4,9 +4,10 @@ use std::ffi::OsString;
 
 use clap::error::{ContextKind, ErrorKind};
 use clap::{Args, Error};
+use ctl_client::{context::flags::GlobalFlags, show};
 
 use super::submit::Submit;
-use crate::{context::flags::GlobalFlags, errors::may_be_secret, show};
+use crate::errors::may_be_secret;
 
 /// The flags that users also write directly after the JAR, where either meaning can do harm. A new flag does not join
 /// these lists, because that would reject command lines that work.

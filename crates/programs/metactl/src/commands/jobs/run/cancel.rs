@@ -6,6 +6,12 @@
 use std::{cell::Cell, collections::BTreeSet};
 
 use clap::Args;
+use ctl_client::{
+    cli::{Globals, Retries},
+    client::{JobName, SHORT_PREFIX},
+    exit::{CONFLICT, CommandResult, FAILED, Failure, NOT_FOUND, OK, UNAVAILABLE},
+    show::{self, Progress},
+};
 use futures_util::{StreamExt as _, stream};
 use records::{
     JobId, TriggerId, View,
@@ -15,13 +21,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::list::StatusFilter;
-use crate::{
-    cli::{Globals, Retries},
-    client::{JobName, SHORT_PREFIX},
-    commands::jobs::{job, listing::Filters},
-    exit::{CONFLICT, CommandResult, FAILED, Failure, NOT_FOUND, OK, UNAVAILABLE},
-    show::{self, Progress},
-};
+use crate::commands::jobs::{job, listing::Filters};
 
 const EXAMPLES: &str = "Examples:
   metactl run cancel nightly-7

@@ -4,19 +4,18 @@
 //! does the latter only with `--keep-job`, because no list of runs shows such a job any more.
 
 use clap::Args;
+use ctl_client::{
+    cli::Globals,
+    client::JobName,
+    exit::{CONFLICT, CommandResult, Failure, NOT_FOUND, OK},
+    show,
+};
 use records::{
     Scope, TriggerId,
     record::{JobState, Phase},
     runs::{RunState, job_of},
 };
 use serde_json::json;
-
-use crate::{
-    cli::Globals,
-    client::JobName,
-    exit::{CONFLICT, CommandResult, Failure, NOT_FOUND, OK},
-    show,
-};
 
 /// The arguments of `run delete`.
 #[derive(Debug, Args)]

@@ -4,10 +4,9 @@
 use std::collections::BTreeMap;
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
+use ctl_client::exit::Failure;
 use records::record::{Labels, OptionDefinition, OptionKind, RunOptions};
 use serde_json::json;
-
-use crate::exit::Failure;
 
 /// The options whose flags have their own name, help or syntax.
 const HAND_WRITTEN: [&str; 12] = [

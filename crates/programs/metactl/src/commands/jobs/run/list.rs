@@ -1,6 +1,7 @@
 //! Implements `metactl run list`.
 
 use clap::Args;
+use ctl_client::{cli::Globals, exit::CommandResult, show};
 use records::{
     View,
     listing::{Kind, Row},
@@ -12,7 +13,6 @@ use crate::commands::jobs::{
     listing::{Layout, ListOptions, common_cells},
     report::RunSummary,
 };
-use crate::{cli::Globals, exit::CommandResult, show};
 
 const EXAMPLES: &str = "Examples:
   metactl run list --state FAILED --since 2h

@@ -15,6 +15,12 @@ mod wait;
 use std::time::Duration;
 
 use clap::Subcommand;
+use ctl_client::{
+    cli::{Globals, duration},
+    client::{JobName, LONG_PREFIX, SHORT_PREFIX},
+    exit::{CommandResult, OK},
+    show,
+};
 use records::TriggerId;
 
 pub(crate) use self::arguments::explain_java_option;
@@ -22,13 +28,7 @@ use self::{progress::Events, submit::Submit, wait::wait};
 use super::{
     files::{self, FileOptions},
     logs::{self, LogOptions},
-    report::{RunSummary, describe, pairs, print_fields},
-};
-use crate::{
-    cli::{Globals, duration},
-    client::{JobName, LONG_PREFIX, SHORT_PREFIX},
-    exit::{CommandResult, OK},
-    show,
+    report::{Cause, Headline, RunSummary, describe, pairs, print_fields},
 };
 
 const EXAMPLES: &str = "Examples:
@@ -158,8 +158,8 @@ async fn status(globals: &Globals, trigger: &TriggerId) -> CommandResult {
         (object["attempt"], object["node"]) = (last.number.into(), last.owner.node.as_str().into());
     }
     object["labels"] = pairs(&report.options().labels).into();
-    report.verdict().print()?;
+    Headline::of(&report).print()?;
     print_fields(&object, &FIELDS)?;
-    report.cause().map(|cause| cause.print("failure")).transpose()?;
+    Cause::of_report(&report).map(|cause| cause.print("failure")).transpose()?;
     Ok(OK)
 }

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
+use ctl_client::exit::Failure;
 use records::record::{Cpus, Labels, Memory, Mode, RunOptions, TimeLimit};
 
 use super::derived_flags::DerivedFlags;
-use crate::exit::Failure;
 
 /// The flags that are fields of [`RunOptions`].
 #[derive(Debug, Args)]

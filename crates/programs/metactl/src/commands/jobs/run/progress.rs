@@ -2,13 +2,14 @@
 
 use std::{cell::RefCell, collections::HashSet, time::Duration};
 
-use records::history::{Event, EventKind};
-use tokio::{sync::watch, time::timeout};
-
-use crate::{
+use ctl_client::{
     client::Report,
     show::{self, Progress},
 };
+use records::history::{Event, EventKind};
+use tokio::{sync::watch, time::timeout};
+
+use crate::commands::jobs::report::Headline;
 
 /// Without an updating line, a reason is printed once it has lasted this long, so routine steps stay silent.
 const LASTING: Duration = Duration::from_secs(2);
@@ -71,7 +72,7 @@ impl RunProgress {
         self.seen.replace(Some(texts(events)));
         let mut progress = self.progress.borrow_mut();
         if progress.is_live() && self.events != Events::Waits {
-            progress.status(report.verdict().to_string());
+            progress.status(Headline::of(report).to_string());
         } else {
             self.reason.send_if_modified(|before| {
                 std::mem::replace(before, report.waiting.clone()) != report.waiting

@@ -1,15 +1,15 @@
 //! Implements `metactl run savepoint` and `run stop`.
 
 use clap::Args;
-use serde_json::json;
-
-use crate::commands::jobs::request_id::RequestId;
-use crate::{
+use ctl_client::{
     cli::Globals,
     client::{JobName, LONG_PREFIX},
     exit::CommandResult,
     show,
 };
+use serde_json::json;
+
+use crate::commands::jobs::request_id::RequestId;
 
 /// The flags of both commands. The request continues if the command is interrupted.
 #[derive(Debug, Args)]

@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
+use ctl_client::exit::Failure;
 use records::record::ENV_PREFIX;
-
-use crate::exit::Failure;
 
 /// The flags that configure a run.
 #[derive(Debug, Args)]

@@ -4,6 +4,12 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use ctl_client::{
+    cli::{Globals, Retries},
+    client::packages::{Input, RunPackages},
+    exit::{CommandResult, Failure},
+    show,
+};
 use records::{PackageId, TriggerId};
 use rest_types::RunRequest;
 
@@ -14,12 +20,6 @@ use super::{
     progress::Events,
     settings::Settings,
     wait::{follow, wait},
-};
-use crate::{
-    cli::{Globals, Retries},
-    client::packages::{Input, RunPackages},
-    exit::{CommandResult, Failure},
-    show,
 };
 
 /// The flags of `run submit`.

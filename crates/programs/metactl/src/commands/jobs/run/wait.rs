@@ -2,6 +2,12 @@
 
 use std::{ops::ControlFlow, time::Duration};
 
+use ctl_client::{
+    cli::Globals,
+    client::Report,
+    exit::{CommandResult, Failure, JOB_CANCELLED, JOB_FAILED, OK, PIPE_CLOSED},
+    show,
+};
 use records::record::ExitClass;
 use records::{
     JobId, TriggerId,
@@ -12,12 +18,9 @@ use super::{
     progress::{Events, RunProgress},
     status,
 };
-use crate::commands::jobs::logs;
-use crate::{
-    cli::Globals,
-    client::Report,
-    exit::{CommandResult, Failure, JOB_CANCELLED, JOB_FAILED, OK, PIPE_CLOSED},
-    show,
+use crate::commands::jobs::{
+    logs,
+    report::{Cause, Headline},
 };
 
 /// Waits with progress on stderr, then prints the run's status. Returns the exit code of the job's end.
@@ -34,8 +37,8 @@ pub(crate) async fn wait(
     if code == JOB_FAILED {
         // The JSON has no cause for a job that failed after it was created.
         if globals.json() {
-            eprintln!("{}", report.verdict());
-            let text = report.cause().map(|cause| cause.text).unwrap_or_default();
+            eprintln!("{}", Headline::of(&report));
+            let text = Cause::of_report(&report).map(|cause| cause.text).unwrap_or_default();
             text.lines().for_each(|line| eprintln!("  {}", show::one_line(line)));
         }
         point_to_describe(trigger);
@@ -57,7 +60,7 @@ pub(crate) async fn follow(globals: &Globals, trigger: &TriggerId) -> CommandRes
         }
     };
     let ((code, report), ()) = tokio::try_join!(job_end(globals, trigger, &id, None, Events::Waits), output)?;
-    eprintln!("{}", report.verdict());
+    eprintln!("{}", Headline::of(&report));
     if code == JOB_FAILED {
         point_to_describe(trigger);
     }

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use clap::Args;
-use records::record::BackfillProgress;
-
-use super::{Action, Name, Range, act, flag, with_check};
-use crate::{
+use ctl_client::{
     cli::Globals,
     exit::{self, CommandResult, Failure},
     show,
 };
+use records::record::BackfillProgress;
+
+use super::{Action, Name, Range, act, flag, with_check};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 

@@ -1,11 +1,11 @@
 //! Reads the settings in a schedule's file.
 
+use ctl_client::{exit::Failure, show};
 use records::Rejection;
 use records::record::{Overlap, SchedulePolicy};
 use records::schedules::Timetable;
 
 use crate::commands::jobs::job_file::{Entry, Settings};
-use crate::{exit::Failure, show};
 
 impl Settings for SchedulePolicy {
     const KIND: &str = "schedule";

@@ -8,6 +8,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use ctl_client::{
+    cli::Globals,
+    exit::{CommandResult, Failure, OK},
+    show,
+};
 use records::schedules::{ScheduleChanged, check_name};
 use rest_types::SchedulePreview;
 
@@ -16,11 +21,6 @@ use super::{
     deployment::differences,
     job_file::JobFile,
     request_id::RequestId,
-};
-use crate::{
-    cli::Globals,
-    exit::{CommandResult, Failure, OK},
-    show,
 };
 
 const EXAMPLES: &str = "Examples:

@@ -1,5 +1,10 @@
 //! Prints schedules, with their runs and skips.
 
+use ctl_client::{
+    cli::Globals,
+    exit::{CommandResult, OK},
+    show::{self, Tone},
+};
 use records::{
     TriggerId,
     record::ScheduleEntry,
@@ -9,11 +14,6 @@ use records::{
 use rest_types::{ScheduleDetails, ScheduleRow, Schedules};
 
 use crate::commands::jobs::report::print_script;
-use crate::{
-    cli::Globals,
-    exit::{CommandResult, OK},
-    show::{self, Tone},
-};
 
 pub(crate) fn list(globals: &Globals, list: &Schedules) -> CommandResult {
     for name in &list.unreadable {

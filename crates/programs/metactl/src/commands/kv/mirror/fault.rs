@@ -1,8 +1,7 @@
 //! Attributes the error of a call to the source or to the target.
 
+use ctl_client::exit::Failure;
 use kv_client::KvError;
-
-use crate::exit::Failure;
 
 /// A failed call to one of the two stores. There is no conversion from [`KvError`], so each call must name its store.
 #[derive(Debug)]

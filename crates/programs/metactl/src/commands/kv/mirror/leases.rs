@@ -5,13 +5,13 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use ctl_client::{cli::Globals, exit::Failure, store::Store};
 use etcd_api::pb::etcdserverpb::LeaseTimeToLiveRequest;
 use kv_client::{EtcdKv, Kv as _, KvError};
 use kv_types::LeaseId;
 use tokio::{task::JoinSet, time::sleep};
 
 use super::fault::Fault;
-use crate::{cli::Globals, exit::Failure, store::Store};
 
 /// The gRPC code (FAILED_PRECONDITION) for a lease that already exists.
 const EXISTS: i32 = 9;

@@ -10,6 +10,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
+use ctl_client::{
+    cli::Globals,
+    exit::{CONFLICT, CommandResult, Failure, OK},
+    show,
+};
 use futures_util::StreamExt as _;
 use kv_client::{EtcdKv, Kv as _, KvError, WatchRequest, Watcher};
 use kv_types::{EventKind, KeyRange, Revision};
@@ -17,11 +22,6 @@ use serde_json::json;
 use tokio::time::{Instant, interval, timeout};
 
 use self::{fault::Fault, leases::Leases, pages::Content, source::Source, writes::Writes};
-use crate::{
-    cli::Globals,
-    exit::{CONFLICT, CommandResult, Failure, OK},
-    show,
-};
 
 const EXAMPLES: &str = "Examples:
   metactl --endpoints r1:2379 mirror --from old-etcd:2379          copy, then replicate until Ctrl-C

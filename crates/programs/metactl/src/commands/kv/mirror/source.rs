@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-
-use crate::{
+use ctl_client::{
     address::store_endpoint,
     cli::{Globals, given, path, without_empty},
     context::{Layer, Settings},

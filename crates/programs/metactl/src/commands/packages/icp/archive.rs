@@ -9,12 +9,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use ctl_client::{
+    client::packages::{Content, ListedFile},
+    exit::Failure,
+    local::private,
+};
 use serde::{Deserialize, Serialize};
 use tar::EntryType;
-
-use crate::client::packages::{Content, ListedFile};
-use crate::exit::Failure;
-use crate::private;
 
 /// Name of the first entry.
 const LIST: &str = "package.json";
@@ -229,7 +230,7 @@ mod tests {
     fn rejected(archive: &Path) -> String {
         let into = tempfile::tempdir().unwrap();
         let failure = unpack(archive, into.path()).unwrap_err();
-        assert_eq!(failure.code, crate::exit::USAGE, "{failure}");
+        assert_eq!(failure.code, ctl_client::exit::USAGE, "{failure}");
         failure.to_string()
     }
 

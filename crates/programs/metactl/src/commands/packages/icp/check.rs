@@ -3,6 +3,12 @@
 use std::time::Duration;
 
 use clap::Args;
+use ctl_client::{
+    cli::{Globals, duration},
+    client::Client,
+    exit::{CommandResult, FAILED, Failure, OK},
+    show,
+};
 use futures_util::future::join_all;
 use records::PackageId;
 use rest_types::{Checked, FileRow};
@@ -10,12 +16,6 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use super::register::print;
-use crate::{
-    cli::{Globals, duration},
-    client::Client,
-    exit::{CommandResult, FAILED, Failure, OK},
-    show,
-};
 
 const EXAMPLES: &str = "Examples:
   metactl icp check lib:1.0                 one row per intact node, and one per damaged file

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use ctl_client::{cli::Globals, client::packages::read_files, exit::CommandResult};
 use records::PackageId;
 
 use super::deploy::DeployOptions;
-use crate::{cli::Globals, client::packages::read_files, exit::CommandResult};
 
 /// The flags of `icp create`.
 #[derive(Debug, Args)]

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use clap::Args;
-use records::PackageId;
-
-use crate::{
+use ctl_client::{
     cli::{Globals, duration},
     client::packages::{Content, Deployment},
-    commands::jobs::request_id::RequestId,
     exit::CommandResult,
     show,
 };
+use records::PackageId;
+
+use crate::commands::jobs::request_id::RequestId;
 
 /// The flags that `icp create` and `icp import` share.
 #[derive(Debug, Args)]

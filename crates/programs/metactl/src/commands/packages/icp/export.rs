@@ -6,14 +6,7 @@ use std::{
 };
 
 use clap::Args;
-use records::{
-    PackageId,
-    record::{Manifest, ManifestFile},
-};
-use serde_json::json;
-
-use super::archive::{List, Writer};
-use crate::{
+use ctl_client::{
     cli::{Globals, duration},
     client::{
         Dispatchers, PackageFile,
@@ -22,6 +15,13 @@ use crate::{
     exit::{CommandResult, Failure},
     show,
 };
+use records::{
+    PackageId,
+    record::{Manifest, ManifestFile},
+};
+use serde_json::json;
+
+use super::archive::{List, Writer};
 
 const EXAMPLES: &str = "Examples:
   metactl icp export lib:1.0 lib-1.0.tar
@@ -67,7 +67,7 @@ impl Export {
         digest: &str,
         manifest: &Manifest,
     ) -> Result<(), Failure> {
-        let spool = crate::private::temp_dir()?;
+        let spool = ctl_client::local::private::temp_dir()?;
         let at = spool.path().join("file");
         let listed: Vec<ListedFile> = manifest.files.iter().map(|file| listed(file, &at)).collect();
         let content = Content { files: listed.clone(), directories: manifest.directories() };

@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use records::PackageId;
-
-use super::{archive, deploy::DeployOptions};
-use crate::{
+use ctl_client::{
     cli::Globals,
     exit::{CommandResult, Failure},
 };
+use records::PackageId;
+
+use super::{archive, deploy::DeployOptions};
 
 const EXAMPLES: &str = "Examples:
   metactl icp import lib-1.0.tar                    under its original name and version
@@ -32,7 +32,7 @@ pub(crate) struct Import {
 
 impl Import {
     pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
-        let spool = crate::private::temp_dir()?;
+        let spool = ctl_client::local::private::temp_dir()?;
         let list = archive::unpack(&self.file, spool.path())?;
         let package = match self.package {
             Some(package) => package,

@@ -1,16 +1,16 @@
 //! Implements `metactl icp list`: one row per package, with its status, its number of copies and what holds it.
 
 use clap::Args;
-use records::packages::PackageHolder;
-use records::record::PackageOrigin;
-
-use crate::commands::packages::selection::Selection;
-use crate::{
+use ctl_client::{
     cli::Globals,
     client::packages::PackageSummary,
     exit::{CommandResult, Failure},
     show::{self, Frame},
 };
+use records::packages::PackageHolder;
+use records::record::PackageOrigin;
+
+use crate::commands::packages::selection::Selection;
 
 const COLUMNS: [&str; 9] =
     ["package", "status", "copies", "uses", "files", "bytes", "origin", "age", "held-by"];

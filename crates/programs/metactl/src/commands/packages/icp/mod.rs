@@ -16,12 +16,12 @@ mod status;
 mod wait;
 
 use clap::Subcommand;
+use ctl_client::{cli::Globals, exit::CommandResult};
 
 use self::{
     check::Check, create::Create, export::Export, import::Import, list::List, pull::Pull, refs::Refs,
     register::Register, remove::Remove, status::Status, wait::Wait,
 };
-use crate::{cli::Globals, exit::CommandResult};
 
 const EXAMPLES: &str = "Examples:
   metactl icp create lib:1.0 target/lib.jar deps/      directories are added recursively

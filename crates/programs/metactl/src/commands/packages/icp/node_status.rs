@@ -1,13 +1,13 @@
 //! Implements `metactl icp status --node`: compares a node's package records with its disk.
 
-use records::packages::NodePackage;
-
-use super::status::PackageSelector;
-use crate::{
+use ctl_client::{
     cli::Globals,
     exit::{CommandResult, Failure, OK},
     show,
 };
+use records::packages::NodePackage;
+
+use super::status::PackageSelector;
 
 /// Prints the packages of `node`, optionally only those that `selector` matches.
 pub(crate) async fn show(globals: &Globals, selector: Option<&PackageSelector>, node: &str) -> CommandResult {

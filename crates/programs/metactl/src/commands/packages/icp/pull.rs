@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use clap::Args;
-use records::{PackageId, names::check_node};
-
-use crate::{
+use ctl_client::{
     cli::{Globals, duration},
     exit::CommandResult,
     show,
 };
+use records::{PackageId, names::check_node};
 
 const EXAMPLES: &str = "Examples:
   metactl icp pull lib:1.0 --node n3        returns when the copy is PRESENT

@@ -1,13 +1,12 @@
 //! Implements `metactl icp refs`: lists the references to a package. `icp remove` prints the same list.
 
 use clap::Args;
-use records::{PackageId, packages::Refs as PackageRefs};
-
-use crate::{
+use ctl_client::{
     cli::Globals,
     exit::{CommandResult, Failure, OK},
     show::{self, word},
 };
+use records::{PackageId, packages::Refs as PackageRefs};
 
 const EXAMPLES: &str = "Examples:
   metactl icp refs lib:1.0

@@ -3,15 +3,14 @@
 use std::time::Duration;
 
 use clap::Args;
-use records::PackageId;
-use rest_types::FileRow;
-
-use crate::{
+use ctl_client::{
     cli::{Globals, duration},
     client::packages::Registration,
     exit::{CONFLICT, CommandResult, Failure, OK},
     show,
 };
+use records::PackageId;
+use rest_types::FileRow;
 
 /// The flags of `icp register`.
 #[derive(Debug, Args)]

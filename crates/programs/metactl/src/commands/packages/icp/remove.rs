@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use clap::Args;
-use records::{PackageId, packages::Preview};
-use serde_json::json;
-
-use super::refs;
-use crate::{
+use ctl_client::{
     cli::{Globals, duration},
     exit::{CONFLICT, CommandResult, Failure, NOT_FOUND, OK},
     show::{self, word},
 };
+use records::{PackageId, packages::Preview};
+use serde_json::json;
+
+use super::refs;
 
 const EXAMPLES: &str = "Examples:
   metactl icp remove lib:1.0 --dry-run      preview the removal

@@ -3,16 +3,16 @@
 use std::str::FromStr;
 
 use clap::Args;
+use ctl_client::{
+    cli::Globals,
+    exit::{CommandResult, OK},
+    show,
+};
 use records::{PackageId, Rejection, names::check_name, packages::PackageHolder};
 use rest_types::PackageDetails;
 use serde_json::json;
 
 use super::{node_status, pull::node_name};
-use crate::{
-    cli::Globals,
-    exit::{CommandResult, OK},
-    show,
-};
 
 const EXAMPLES: &str = "Examples:
   metactl icp status lib                    every version

@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use clap::Args;
-use records::{PackageId, packages::NodeSelector};
-use serde_json::json;
-
-use crate::{
+use ctl_client::{
     cli::{Globals, duration},
     exit::CommandResult,
     show,
 };
+use records::{PackageId, packages::NodeSelector};
+use serde_json::json;
 
 const EXAMPLES: &str = "Examples:
   metactl icp create lib:1.0 lib.jar --nodes majority && metactl icp wait lib:1.0 --nodes all

@@ -1,0 +1,69 @@
+//! Reads a list of runs or jobs page by page.
+
+use std::collections::BTreeSet;
+
+use records::{
+    View,
+    listing::{MAX_ROWS, Position, Query, Row},
+};
+
+use super::{
+    Client,
+    source::{Source, unreadable_warning},
+};
+use crate::exit::Failure;
+
+/// The rows of a list in their printed form.
+pub struct Found<T> {
+    /// Each row with its position in the list.
+    pub rows: Vec<(Position, T)>,
+    /// True if the limit ended the list.
+    pub has_more: bool,
+}
+
+impl<T> Found<T> {
+    /// Orders the rows by their positions.
+    pub fn sort_newest_first(&mut self) {
+        self.rows.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+    }
+
+    /// Returns the rows without their positions.
+    pub fn into_rows(self) -> Vec<T> {
+        self.rows.into_iter().map(|(_, row)| row).collect()
+    }
+}
+
+impl Client<'_> {
+    /// Reads a list until it ends or has `limit` rows. Only one page of records is held at a time. Each unreadable record
+    /// that is not in `warned` is named on stderr.
+    pub async fn list<T>(
+        self,
+        query: &Query,
+        limit: Option<usize>,
+        convert: &impl Fn(&View, &Row) -> Option<T>,
+        warned: &mut BTreeSet<String>,
+    ) -> Result<Found<T>, Failure> {
+        let limit = limit.unwrap_or(usize::MAX);
+        let read = async |source: &Source<'_>| {
+            let (mut query, mut warnings) = (query.clone(), BTreeSet::new());
+            let mut found = Found { rows: Vec::new(), has_more: true };
+            while found.has_more && found.rows.len() < limit {
+                query.limit = MAX_ROWS.min(limit - found.rows.len());
+                let page = source.page(&query).await?;
+                warnings.extend(page.unreadable().iter().map(unreadable_warning));
+                let rows = page.rows.iter();
+                found
+                    .rows
+                    .extend(rows.filter_map(|row| Some((row.position.clone(), convert(&page.view, row)?))));
+                found.has_more = page.next.is_some();
+                query.cursor = page.next;
+            }
+            Ok((found, warnings))
+        };
+        let (found, warnings) = self.read(read).await?;
+        for warning in warnings.into_iter().filter(|warning| warned.insert(warning.clone())) {
+            eprintln!("{warning}");
+        }
+        Ok(found)
+    }
+}

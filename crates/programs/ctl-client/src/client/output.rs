@@ -1,0 +1,179 @@
+//! Reads the stdout or stderr of one attempt in chunks.
+
+use std::io::{self, Write};
+
+use records::JobId;
+use reqwest::{Method, Response};
+
+use super::Client;
+use crate::exit::Failure;
+
+/// Maximum size of one request's output. Each request has the whole `--command-timeout`.
+const CHUNK_BYTES: u64 = 4 << 20;
+/// Size of a [`Tail`]. The store keeps as much of a failed attempt.
+const TAIL_BYTES: u64 = 4096;
+/// Response header with the current length of the stream.
+const LOG_SIZE: &str = "x-log-size";
+/// Response header with the chunk's offset. It exceeds the requested offset if that output is not retained.
+const LOG_OFFSET: &str = "x-log-offset";
+/// Response header with the offset that `since` has selected.
+const LOG_SINCE_OFFSET: &str = "x-log-since-offset";
+/// Response header of a chunk that comes from the store, because the attempt's node cannot serve it.
+const LOG_TAIL_ONLY: &str = "x-log-tail-only";
+
+/// One of the two output streams of a process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Source {
+    /// Standard output.
+    Stdout,
+    /// Standard error.
+    Stderr,
+}
+
+impl Source {
+    /// Returns the name that the REST API uses.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Stdout => "stdout",
+            Self::Stderr => "stderr",
+        }
+    }
+}
+
+/// One stream of one attempt, read up to `at`.
+pub struct Stream {
+    job: JobId,
+    /// The attempt's number, or `latest`.
+    attempt: String,
+    source: Source,
+    /// The stream of this process that receives the output.
+    target: Source,
+    at: u64,
+    /// The time to start from, in Unix milliseconds. It replaces `at` until the stream has output from that time.
+    since_ms: Option<u64>,
+    /// True if the printed output ends with an incomplete line.
+    is_inside_line: bool,
+}
+
+impl Stream {
+    /// Starts at the beginning of the attempt's `source`, and prints to this process's `target`.
+    pub fn new(job: &JobId, attempt: &str, source: Source, target: Source) -> Self {
+        Self {
+            job: job.clone(),
+            attempt: attempt.to_owned(),
+            source,
+            target,
+            at: 0,
+            since_ms: None,
+            is_inside_line: false,
+        }
+    }
+
+    /// Skips the output before this time, if one is given.
+    pub fn since(self, since_ms: Option<u64>) -> Self {
+        Self { since_ms, ..self }
+    }
+
+    /// Prints the output from `at` to the stream's length at the first request. Later output may wait for the next call.
+    pub async fn print_available(&mut self, client: Client<'_>) -> Result<(), Failure> {
+        let (dispatchers, mut end) = (client.dispatchers().await?, None);
+        loop {
+            let path = path(&self.job, &self.attempt, self.source);
+            let path = match self.since_ms {
+                Some(since_ms) => format!("{path}?since={since_ms}&limit={CHUNK_BYTES}"),
+                None => format!("{path}?offset={}&limit={CHUNK_BYTES}", self.at),
+            };
+            let mut response = dispatchers.simple(Method::GET, &path, client.timeout()).await?;
+            self.at = number(&response, LOG_SINCE_OFFSET).unwrap_or(self.at);
+            // A stream is shorter than `at` after a full disk has cost it an incomplete line. The chunk is empty then.
+            let begins = number(&response, LOG_OFFSET).unwrap_or(0).max(self.at);
+            let end = *end.get_or_insert(number(&response, LOG_SIZE).unwrap_or(0));
+            self.since_ms = self.since_ms.filter(|_| self.at >= end);
+            if begins > self.at {
+                self.end_line()?;
+            }
+            self.report_gap(&response, begins, end);
+            self.at = begins;
+            // The position advances with each piece, so that a retry after a broken response repeats nothing.
+            while let Some(piece) = response.chunk().await.map_err(broken)? {
+                self.write(&piece)?;
+                self.at += piece.len() as u64;
+            }
+            if self.at == begins || self.at >= end {
+                return Ok(());
+            }
+        }
+    }
+
+    fn report_gap(&self, response: &Response, begins: u64, end: u64) {
+        let is_stored = response.headers().contains_key(LOG_TAIL_ONLY);
+        if is_stored && (begins > self.at || (self.at == 0 && end > 0)) {
+            eprintln!(
+                "metactl: the node of attempt {} cannot serve its {}; showing only the stored tail ({} of {end} bytes)",
+                self.attempt,
+                self.source.as_str(),
+                end.saturating_sub(begins)
+            );
+        } else if begins > self.at {
+            let dropped = begins - self.at;
+            eprintln!(
+                "metactl: {dropped} bytes of output were dropped here: the node's disk was full, or the output exceeded job.output.max-bytes"
+            );
+        }
+    }
+
+    /// Ends an incomplete line, so that output which does not continue it starts on its own line.
+    pub fn end_line(&mut self) -> io::Result<()> {
+        if self.is_inside_line { self.write(b"\n") } else { Ok(()) }
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.is_inside_line = bytes.last().map_or(self.is_inside_line, |last| *last != b'\n');
+        match self.target {
+            Source::Stdout => io::stdout().write_all(bytes).and_then(|()| io::stdout().flush()),
+            Source::Stderr => io::stderr().write_all(bytes),
+        }
+    }
+
+    /// Tells the user if this is an empty stdout, and the attempt has written to stderr.
+    pub async fn point_to_stderr(&self, client: Client<'_>) {
+        if self.source == Source::Stdout
+            && self.at == 0
+            && let Ok(Tail { size: size @ 1.., .. }) =
+                tail(client, &self.job, &self.attempt, Source::Stderr).await
+        {
+            eprintln!(
+                "metactl: stdout of attempt {} is empty, but stderr has {size} bytes: pass --stderr",
+                self.attempt
+            );
+        }
+    }
+}
+
+/// The end of a stream.
+pub struct Tail {
+    /// The last 4 KiB. Invalid UTF-8 is replaced.
+    pub text: String,
+    /// The length of the whole stream.
+    pub size: u64,
+}
+
+/// Reads the end of a stream from the attempt's node or, if that is gone, from the store.
+pub async fn tail(client: Client<'_>, job: &JobId, attempt: &str, source: Source) -> Result<Tail, Failure> {
+    let path = format!("{}?offset=-{TAIL_BYTES}&limit={TAIL_BYTES}", path(job, attempt, source));
+    let response = client.call(Method::GET, &path).await?;
+    let size = number(&response, LOG_SIZE).unwrap_or(0);
+    Ok(Tail { text: String::from_utf8_lossy(&response.bytes().await.map_err(broken)?).into_owned(), size })
+}
+
+fn path(job: &JobId, attempt: &str, source: Source) -> String {
+    format!("/jobs/{job}/attempts/{attempt}/{}", source.as_str())
+}
+
+fn broken(error: reqwest::Error) -> Failure {
+    Failure::unavailable(format!("failed to read the job's output: {error}"))
+}
+
+fn number(response: &Response, header: &str) -> Option<u64> {
+    response.headers().get(header)?.to_str().ok()?.parse().ok()
+}

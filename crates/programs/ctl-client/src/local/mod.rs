@@ -1,0 +1,5 @@
+//! Gives commands access to the machine that they run on: its files, its signals and its `metastored`.
+
+pub mod metastored;
+pub mod private;
+pub mod signals;
