@@ -124,7 +124,6 @@ pub(crate) struct PackageList {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct PackageEntry {
     #[serde(flatten)]
-    #[serde(rename = "unit")]
     pub id: PackageId,
     /// The operation id in the package's record. Nodes accept a copy only under this id.
     pub op: String,
@@ -167,8 +166,8 @@ impl Index {
 
     /// Validates the names that become directories in a work directory. They were read from `path`.
     pub(crate) fn check_names(&self, path: &Location) -> Result<(), Failure> {
-        for PackageEntry { id: package, op, .. } in &self.packages {
-            let checked = [&package.name, &package.version, op].into_iter().try_for_each(|id| check_id(id));
+        for PackageEntry { id, op, .. } in &self.packages {
+            let checked = [&id.name, &id.version, op].into_iter().try_for_each(|name| check_id(name));
             checked.map_err(|error| failure(path, format!("invalid package: {error}")))?;
         }
         Ok(())

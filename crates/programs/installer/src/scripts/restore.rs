@@ -34,12 +34,12 @@ pub(crate) fn run(
 ) -> Result<Restored, Failure> {
     layout.entries.iter().try_for_each(check_restorable)?;
     let first = layout.of_kind(Kind::Replica).next().ok_or_else(|| Failure::usage("no replica is listed"))?;
-    let server_kind = if peers.separate_jobmasters { Kind::Jobmaster } else { Kind::Dispatcher };
-    let server = layout.of_kind(server_kind).next();
-    let backup = verify(&script.home, absolute_path(backup), server.is_some())?;
+    let node_kind = if peers.separate_jobmasters { Kind::Jobmaster } else { Kind::Dispatcher };
+    let node = layout.of_kind(node_kind).next();
+    let backup = verify(&script.home, absolute_path(backup), node.is_some())?;
     let mut printed = String::new();
     // A snapshot has no packages. The store comes last, so that the command can be repeated after any failure.
-    for Entry { process, .. } in server.filter(|_| !backup.is_file()).into_iter().chain([first]) {
+    for Entry { process, .. } in node.filter(|_| !backup.is_file()).into_iter().chain([first]) {
         let output = restore_process(&script.home, process, peers, &backup);
         printed = output.out + &output.err;
         if !output.is_ok {
@@ -103,7 +103,7 @@ fn check_restorable(Entry { process, problem, record, .. }: &Entry) -> Result<()
 }
 
 /// Verifies a snapshot file or a backup. Returns its path, which for a directory of backups is that of the newest.
-fn verify(home: &Home, path: PathBuf, has_server: bool) -> Result<PathBuf, Failure> {
+fn verify(home: &Home, path: PathBuf, has_node: bool) -> Result<PathBuf, Failure> {
     let words = if path.is_file() { ["snapshot", "status"] } else { ["backup", "verify"] };
     let output =
         Output::of(Command::new(home.file("bin/metactl")).args(["-o", "table"]).args(words).arg(&path), None);
@@ -114,7 +114,7 @@ fn verify(home: &Home, path: PathBuf, has_server: bool) -> Result<PathBuf, Failu
     let Some((backup, content)) = output.out.rsplit_once(" is intact:").filter(|_| !path.is_file()) else {
         return Ok(path);
     };
-    if !has_server && !content.contains(" 0 packages, ") {
+    if !has_node && !content.contains(" 0 packages, ") {
         say("warning: no node is listed; not restoring the packages");
     }
     Ok(backup.into())

@@ -299,11 +299,11 @@ impl Site {
             return self.run(host, Script::Units, &["check", role, if is_staged { "staged" } else { "" }]);
         }
         // The start scripts complete a config with their own settings, so only its keys can be checked.
-        let server = self.home.file(if is_staged { ".staged/bin/metastored" } else { "bin/metastored" });
+        let metastored = self.home.file(if is_staged { ".staged/bin/metastored" } else { "bin/metastored" });
         self.run(
             host,
             Script::Files,
-            &[&server, role, "--config", &self.config(process.kind), "--print-config"],
+            &[&metastored, role, "--config", &self.config(process.kind), "--print-config"],
         )
     }
 

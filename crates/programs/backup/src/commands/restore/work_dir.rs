@@ -61,12 +61,11 @@ pub(crate) fn restore(backup: &Reader, work_dir: &Path) -> Result<(), Failure> {
         [work_dir.join(LOCK), layout.store()].iter().try_for_each(|path| hand_over(path, true))?;
         hand_over(&layout.packages(), false)?;
         // Directories that the package store did not publish belong to the user.
-        for PackageEntry { id: package_id, .. } in packages {
-            if matches!(store.installed(&package_id.name, &package_id.version), Ok(Some(found)) if !found.is_tentative())
-            {
-                let versions = layout.packages().join(&package_id.name);
+        for PackageEntry { id, .. } in packages {
+            if matches!(store.installed(&id.name, &id.version), Ok(Some(found)) if !found.is_tentative()) {
+                let versions = layout.packages().join(&id.name);
                 hand_over(&versions, false)?;
-                hand_over(&versions.join(&package_id.version), true)?;
+                hand_over(&versions.join(&id.version), true)?;
             }
         }
     }

@@ -41,7 +41,7 @@ pub(crate) async fn abort(
         _ => {}
     }
     let until_gone = async {
-        while let Ok(Some(_)) = client.package_record(package, op).await {
+        while let Ok(Some(_)) = client.package_of_operation(package, op).await {
             sleep(POLL_INTERVAL).await;
         }
     };

@@ -169,11 +169,11 @@ impl RunPackages {
         }
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let shared = package_of(&name, &content, self.owner.team.as_deref())?;
-        let (package_id, is_ready) = Box::pin(self.owner.package_for(client, shared)).await?;
-        let package = package_id.to_string();
+        let (id, is_ready) = Box::pin(self.owner.package_for(client, shared)).await?;
+        let package = id.to_string();
         let bytes: u64 = content.files.iter().map(|file| file.size).sum();
         let deployment = Deployment {
-            package: package_id,
+            package: id,
             content,
             // The dispatcher chooses the nodes.
             nodes: "all".to_owned(),

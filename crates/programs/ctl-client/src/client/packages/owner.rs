@@ -50,23 +50,23 @@ impl FileOwner {
         shared: PackageId,
     ) -> Result<(PackageId, bool), Failure> {
         // Another name would upgrade the job, although its file has not changed.
-        if let Some(package_id) = self.current.iter().find(|package_id| package_id.version == shared.version)
-            && is_ready(client, package_id).await?
+        if let Some(id) = self.current.iter().find(|current| current.version == shared.version)
+            && is_ready(client, id).await?
         {
-            return Ok((package_id.clone(), true));
+            return Ok((id.clone(), true));
         }
         let Some(owner) = self.team.as_deref().map(team_owner).or_else(|| self.user.clone()) else {
             return Ok((shared.clone(), is_ready(client, &shared).await?));
         };
         for name in owned_names(&shared.name, &owner) {
-            let package_id = PackageId::new(&name, &shared.version)?;
-            let view = client.load(Scope::default().and_key(&PackageKey::new(&package_id))).await?;
-            let has_moved = match view.readable(&PackageKey::new(&package_id))? {
+            let id = PackageId::new(&name, &shared.version)?;
+            let view = client.load(Scope::default().and_key(&PackageKey::new(&id))).await?;
+            let has_moved = match view.readable(&PackageKey::new(&id))? {
                 Some(package) => package.team() != self.team.as_deref(),
-                None => is_hidden(client, &package_id).await?,
+                None => is_hidden(client, &id).await?,
             };
             if !has_moved {
-                return Ok((package_id.clone(), ready_package(&view, &package_id).is_ok()));
+                return Ok((id.clone(), ready_package(&view, &id).is_ok()));
             }
         }
         Err(Failure::failed(format!(

@@ -99,7 +99,11 @@ impl Client<'_> {
     }
 
     /// Returns the record of the package that the operation `op` created, or `None` once that is gone.
-    pub async fn package_record(self, package: &PackageId, op: &str) -> Result<Option<Package>, Failure> {
+    pub async fn package_of_operation(
+        self,
+        package: &PackageId,
+        op: &str,
+    ) -> Result<Option<Package>, Failure> {
         let key = PackageKey::new(package);
         let found = self.load(Scope::default().and_key(&key)).await?.get(&key)?;
         Ok(found.map(|found| found.value).filter(|found| found.op == op))

@@ -40,7 +40,7 @@ impl Client<'_> {
     async fn jar_of(self, spec: &JobSpec) -> Result<Jar, Failure> {
         let (package, op) = (&spec.program.id, spec.program.op.as_str());
         let removed = || Failure::not_found(format!("package {package} was removed"));
-        self.package_record(package, op).await?.ok_or_else(removed)?;
+        self.package_of_operation(package, op).await?.ok_or_else(removed)?;
         let (_, manifest) = self.manifest(package).await?;
         let file = manifest.files.iter().find(|file| file.path == spec.jar_file).ok_or_else(removed)?;
         let file = PackageFile { package, op: Some(op), path: &file.path, size: file.size, hash: &file.hash };

@@ -64,7 +64,7 @@ impl Request {
         };
         let changes_processes = !matches!(self, Self::Restart { .. });
         match site.systemd {
-            Some(_) => find_packages(site, cluster, survey, &mut intent)?,
+            Some(_) => find_units(site, cluster, survey, &mut intent)?,
             None => find_listed(site, cluster, survey, &mut intent, changes_processes)?,
         }
         check_managed(site, cluster, survey, &intent)?;
@@ -102,7 +102,7 @@ impl Request {
 }
 
 /// Under systemd no list is complete, so the store adds what the cluster directory lacks.
-fn find_packages(
+fn find_units(
     site: &Site,
     cluster: &Cluster,
     survey: &mut Survey,

@@ -78,12 +78,10 @@ pub(crate) async fn copy_packages(
     let client = globals.client();
     for package in packages(&client.load(Scope::packages()).await?)? {
         let holders = package.holders();
-        let package_id = PackageId::new(&package.name, &package.version)?;
+        let id = PackageId::new(&package.name, &package.version)?;
         let is_held = package.nodes.iter().any(|copy| copy.node == node);
         if is_held && package.status == "LOST" {
-            progress.line(format!(
-                "warning: no live node has a copy of {package_id}: see metactl icp status {package_id}"
-            ));
+            progress.line(format!("warning: no live node has a copy of {id}: see metactl icp status {id}"));
         }
         if !is_held || holders.is_empty() || !["READY", "DEGRADED"].contains(&package.status) {
             continue;
@@ -95,14 +93,12 @@ pub(crate) async fn copy_packages(
             None => intent.keep.iter().find(runs_jobs).ok_or_else(|| {
                 Failure::new(
                     CONFLICT,
-                    format!(
-                        "{node} has the last copy of {package_id}, and no other node can take it: add one first"
-                    ),
+                    format!("{node} has the last copy of {id}, and no other node can take it: add one first"),
                 )
             })?,
         };
-        progress.status(format!("  copying {package_id} to {}", target.name));
-        if let Err(failure) = client.pull(&package_id, &target.name, timeout).await {
+        progress.status(format!("  copying {id} to {}", target.name));
+        if let Err(failure) = client.pull(&id, &target.name, timeout).await {
             // A package that is removed meanwhile needs no copy.
             let left = packages(&client.load(Scope::packages()).await?)?;
             if left.iter().any(|it| it.op == package.op && ["READY", "DEGRADED"].contains(&it.status)) {

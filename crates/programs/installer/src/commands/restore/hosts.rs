@@ -79,9 +79,9 @@ impl<'a> Hosts<'a> {
             Err(Failure::new(CONFLICT, text))
         };
         // A unit that keeps failing may be running again by now, and is stopped like any other.
-        let without_package: Vec<_> =
+        let without_unit: Vec<_> =
             listed.iter().filter(|process| self.0.survey.record(process).is_none()).collect();
-        in_parallel(&without_package, check).into_iter().collect()
+        in_parallel(&without_unit, check).into_iter().collect()
     }
 
     /// Checks the members in each replica's config, unless its host has none yet.

@@ -45,7 +45,7 @@ impl Machine {
             .collect())
     }
 
-    fn server(&self, kind: Kind, arguments: &[String]) -> Command {
+    fn metastored(&self, kind: Kind, arguments: &[String]) -> Command {
         let mut command = Command::new(self.home.join("bin/metastored"));
         command.arg(kind.name()).args(arguments);
         command
@@ -90,7 +90,7 @@ impl Machine {
         let Some(arguments) = self.begin(kind, name, settings)? else { return Ok(()) };
         self.save_addresses(kind, name, settings);
         self.write_pid(name, std::process::id())?;
-        Err(Failure::failed(format!("cannot run {name}: {}", self.server(kind, &arguments).exec())))
+        Err(Failure::failed(format!("cannot run {name}: {}", self.metastored(kind, &arguments).exec())))
     }
 
     /// Starts the process in the background, and waits until `url` responds.
@@ -98,7 +98,7 @@ impl Machine {
         let lock = self.lock(name)?;
         let Some(arguments) = self.begin(kind, name, settings)? else { return Ok(()) };
         let (probe, log) = (self.probe(kind, &arguments, url), self.home.join(format!("log/{name}.log")));
-        let launched = launch(self.server(kind, &arguments), &log);
+        let launched = launch(self.metastored(kind, &arguments), &log);
         let mut child = launched.map_err(|error| Failure::failed(format!("cannot start {name}: {error}")))?;
         self.write_pid(name, child.id())?;
         // The next holder of the lock must recognize the process, whose command line appears a moment later.
@@ -118,7 +118,7 @@ impl Machine {
 
     /// The request for `url`, over TLS if the process serves nothing else.
     fn probe(&self, kind: Kind, arguments: &[String], url: &str) -> Probe {
-        let printed = Output::of(self.server(kind, arguments).arg("--print-config"), None).out;
+        let printed = Output::of(self.metastored(kind, arguments).arg("--print-config"), None).out;
         let value = |key: &str| Some(config::value(&printed, key)).filter(|value| !value.is_empty());
         if value("tls.cert-file").is_none() || value("tls.mode") != Some("require") {
             return Probe { url: url.to_owned(), trust: None, server_name: None };

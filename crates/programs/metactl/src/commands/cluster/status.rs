@@ -177,8 +177,8 @@ impl Page {
         let reconcilers = reconcilers.reconcilers;
         let health = health::assess(&observed, Some(view))?;
 
-        let no_server = health.reasons.iter().filter(|reason| reason.kind == health::ReasonKind::NoLiveNode);
-        let mut restated: Vec<_> = no_server.map(|reason| reason.text.clone()).collect();
+        let no_node = health.reasons.iter().filter(|reason| reason.kind == health::ReasonKind::NoLiveNode);
+        let mut restated: Vec<_> = no_node.map(|reason| reason.text.clone()).collect();
         restated.extend((!quorum.is_healthy()).then(|| quorum.to_string()));
         restated.extend(observed.alarms.iter().map(|(alarm, replica)| alarm.describe(replica)));
         restated.extend(reject_if_frozen(view).err().map(|rejection| rejection.text));

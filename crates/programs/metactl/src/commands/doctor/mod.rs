@@ -209,7 +209,7 @@ async fn check_packages(
     store: &RawStore,
     view: &View,
 ) -> Result<(Vec<Violation>, Vec<String>), Failure> {
-    let has_servers = !live_nodes(view)?.is_empty();
+    let has_nodes = !live_nodes(view)?.is_empty();
     let (mut lost, mut warnings) = (Vec::new(), Vec::new());
     for (package, Copies { status, intact, offline, problems }) in
         globals.client().copies(view, DISK_TIMEOUT).await?
@@ -218,7 +218,7 @@ async fn check_packages(
             continue;
         }
         let details: String = problems.iter().map(|problem| format!("; {problem}")).collect();
-        if status == "LOST" && offline == 0 && has_servers {
+        if status == "LOST" && offline == 0 && has_nodes {
             let text = format!(
                 "no node has an intact copy of {package}: restore it with metactl icp create or import{details}"
             );

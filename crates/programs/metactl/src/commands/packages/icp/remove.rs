@@ -123,7 +123,7 @@ impl Remove {
     async fn wait_until_gone(&self, globals: &Globals, op: &str) -> CommandResult {
         let start = std::time::Instant::now();
         // The package may be created again meanwhile, with another operation id.
-        while globals.client().package_record(&self.package, op).await?.is_some() {
+        while globals.client().package_of_operation(&self.package, op).await?.is_some() {
             if start.elapsed() >= self.timeout {
                 let package = &self.package;
                 self.print_holders(globals).await?;
