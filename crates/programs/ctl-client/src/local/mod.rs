@@ -2,4 +2,4 @@
 
 pub mod metastored;
 pub mod private;
-pub mod signals;
+pub(crate) mod signals;
