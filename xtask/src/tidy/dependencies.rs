@@ -144,7 +144,6 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "jobmaster",
             "dispatcher",
             "connections",
-            "retry-policy",
             "tls-kit",
             "syntax",
             "cluster-clock",

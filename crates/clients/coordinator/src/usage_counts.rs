@@ -1,5 +1,5 @@
 //! Counts the uses of each package on this node. A package's files are deleted only while its count is zero, whatever
-//! the store says.
+//! the store says. The store has a record of each use too (`records::packages::begin_use`), for which a safe removal waits.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 pub use client_runtime::node_api::{
-    DEPLOY_DEADLINE, NODE_CONNECT_TIMEOUT as NODE_CONNECT, NODE_RESPONSE_TIMEOUT as NODE_ANSWER,
+    CREATE_DEADLINE, NODE_CONNECT_TIMEOUT as NODE_CONNECT, NODE_RESPONSE_TIMEOUT as NODE_ANSWER,
 };
 pub use client_runtime::reconciler::RECONCILE_EVERY;
 pub(crate) use records::jobs::STATUS_DELAY;

@@ -22,7 +22,7 @@ use super::preflight::Preflight;
 use super::program::{Program, attached_program, uploaded_program};
 use super::sharing::Submitter;
 use crate::error::{ApiError, has_code};
-use crate::services::jar_deploy::{deploy_jar, find_shared};
+use crate::services::jar_packages::{create_from_jar, find_shared};
 use crate::state::AppState;
 
 /// The stored packages that a run executes.
@@ -94,7 +94,7 @@ impl ChosenProgram {
         jar: &SpooledFile,
         actor: &Actor,
     ) -> Result<(), ApiError> {
-        self.program.package = deploy_jar(app, "private", jar, actor).await?.package;
+        self.program.package = create_from_jar(app, "private", jar, actor).await?.package;
         self.source = Source::Uploaded;
         Ok(())
     }

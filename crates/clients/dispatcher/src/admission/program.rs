@@ -7,7 +7,7 @@ use records::record::{Capabilities, Jar, PackageRef, StatedRequest};
 use rest_types::ErrorCode;
 
 use crate::error::{ApiError, bad_request, with_code};
-use crate::services::jar_deploy;
+use crate::services::jar_packages;
 
 /// The JAR that a run executes.
 #[derive(Clone)]
@@ -27,14 +27,15 @@ pub(super) async fn attached_program(
     file: &SpooledFile,
     stored: Option<PackageRef>,
 ) -> Result<Program, ApiError> {
-    let info = jar_deploy::examine(file).await?;
+    let info = jar_packages::examine(file).await?;
     if !info.is_archive {
         return Err(bad_request(format!("{} is not a JAR", file.name)).into());
     }
     check_entry_class(stated, &file.name, &info.entry_classes)?;
     Ok(Program {
         is_new: stored.is_none(),
-        package: stored.unwrap_or(PackageRef { id: jar_deploy::jar_package("attached")?, op: String::new() }),
+        package: stored
+            .unwrap_or(PackageRef { id: jar_packages::jar_package("attached")?, op: String::new() }),
         file_name: file.name.clone(),
         entry_classes: info.entry_classes,
         requires: Capabilities::default(),

@@ -20,7 +20,7 @@ use super::script;
 use super::warnings::check_process_keys;
 use crate::config::engine;
 use crate::error::{bad_request, unavailable};
-use crate::services::jar_deploy::JAR_PATH;
+use crate::services::jar_packages::JAR_PATH;
 use crate::state::AppState;
 
 /// The job's settings from the request's configuration, with this dispatcher's defaults applied.

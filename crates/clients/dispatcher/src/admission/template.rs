@@ -22,7 +22,7 @@ use super::sharing::{Submitter, user_of};
 use crate::body::{json_body, typed_fields};
 use crate::error::{ApiError, bad_request};
 use crate::params::query_parameters;
-use crate::services::jar_deploy::{is_safely_stored, keep_stored};
+use crate::services::jar_packages::{is_safely_stored, keep_stored};
 use crate::state::AppState;
 
 query_parameters! {

@@ -8,7 +8,7 @@ pub(crate) mod download;
 pub(crate) mod fan_out;
 pub(crate) mod history;
 pub(crate) mod holders;
-pub(crate) mod jar_deploy;
+pub(crate) mod jar_packages;
 pub(crate) mod logins;
 pub(crate) mod mask;
 pub(crate) mod outage;

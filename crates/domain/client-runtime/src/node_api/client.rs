@@ -1,4 +1,4 @@
-//! Calls the node API: sends packages to their deploy coordinator, and proxies package files and job output.
+//! Calls the node API: sends packages to their coordinator, and proxies package files and job output.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -28,8 +28,8 @@ use crate::body::{SpooledFile, declared_length};
 pub const NODE_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a node may take to start a small response.
 pub const NODE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long deploying a package may take, from the first byte to READY.
-pub const DEPLOY_DEADLINE: Duration = Duration::from_secs(300);
+/// How long creating a package may take, from the first byte to READY.
+pub const CREATE_DEADLINE: Duration = Duration::from_secs(300);
 
 /// How long a forwarded upload may take: the longest `timeout_ms` of a create, and its rollback. The node ends a
 /// silent upload much earlier.
@@ -103,9 +103,9 @@ pub struct NodeResponse {
     pub body: Value,
 }
 
-/// The query parameters with which a package is deployed.
+/// The query parameters with which a package is created.
 #[derive(Debug, Clone)]
-pub struct Deploy {
+pub struct CreateQuery {
     /// The package's origin: `icp`, `jar` or `private`.
     pub origin: &'static str,
     /// The number of nodes that must hold the package.
@@ -164,7 +164,7 @@ impl NodeClient {
         &self,
         address: &str,
         package: &PackageId,
-        deploy: &Deploy,
+        query: &CreateQuery,
         file: &SpooledFile,
         path: &str,
         actor: &Actor,
@@ -178,11 +178,11 @@ impl NodeClient {
         let body = reqwest::Body::wrap_stream(ReaderStream::new(tokio::fs::File::from_std(opened)));
         let part = reqwest::multipart::Part::stream_with_length(body, file.bytes).file_name(path.to_owned());
         let form = reqwest::multipart::Form::new().part("file", part);
-        let Deploy { origin, copies } = deploy;
-        let timeout_ms = DEPLOY_DEADLINE.as_millis();
+        let CreateQuery { origin, copies } = query;
+        let timeout_ms = CREATE_DEADLINE.as_millis();
         let (url, actor) = (self.package_url(address, package), actor_query(actor));
         let url = format!("{url}?origin={origin}&copies={copies}&timeout_ms={timeout_ms}{actor}");
-        let request = self.http.put(url).multipart(form).timeout(DEPLOY_DEADLINE + NODE_RESPONSE_TIMEOUT);
+        let request = self.http.put(url).multipart(form).timeout(CREATE_DEADLINE + NODE_RESPONSE_TIMEOUT);
         self.send(address, request).await
     }
 
@@ -224,7 +224,7 @@ impl NodeClient {
     pub async fn post_json(&self, address: &str, path: &str, body: Bytes) -> Result<NodeResponse, NodeError> {
         let request = self.http.post(self.transport.url(address, path)).body(body);
         let request = request.header(header::CONTENT_TYPE, "application/json");
-        self.send(address, request.timeout(DEPLOY_DEADLINE)).await
+        self.send(address, request.timeout(CREATE_DEADLINE)).await
     }
 
     /// Makes the node the coordinator of a register operation that may take up to `within`.

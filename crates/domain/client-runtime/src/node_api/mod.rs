@@ -13,7 +13,7 @@ mod verify;
 pub use self::actor::{actor_from_query, actor_query};
 pub use self::class::{ClassQuery, class_not_found, sole_holder};
 pub use self::client::{
-    DEPLOY_DEADLINE, Deploy, ForwardError, NODE_CONNECT_TIMEOUT, NODE_RESPONSE_TIMEOUT, NodeClient,
+    CREATE_DEADLINE, CreateQuery, ForwardError, NODE_CONNECT_TIMEOUT, NODE_RESPONSE_TIMEOUT, NodeClient,
     NodeError, NodeResponse,
 };
 pub use self::sources::sources;

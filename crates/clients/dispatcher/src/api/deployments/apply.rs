@@ -21,7 +21,7 @@ use crate::admission::template::{JarParameters, SentJar, read_body, run_template
 use crate::admission::warnings::warnings_of;
 use crate::error::ApiError;
 use crate::params::{QueryParameters as _, actor_of, flag_of, parameters_of};
-use crate::services::{deployments, jar_deploy, scripts};
+use crate::services::{deployments, jar_packages, scripts};
 use crate::state::AppState;
 use crate::state::capacity::Caller;
 
@@ -103,7 +103,8 @@ pub(crate) async fn apply(
         && dry_run.as_ref().is_none_or(|dry_run| dry_run.plans)
         && let (Change::Apply(_, run), Some(file)) = (&mut request.change, &jar)
     {
-        run.spec.program = jar_deploy::deploy_jar(&app, "private", file, &request.actor).await?.package;
+        run.spec.program =
+            jar_packages::create_from_jar(&app, "private", file, &request.actor).await?.package;
     }
     if let (Some(dry_run), Change::Apply(_, run)) = (&dry_run, &request.change) {
         let old = known.as_ref().and_then(|record| record.generation(record.desired));

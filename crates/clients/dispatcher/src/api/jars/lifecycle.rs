@@ -28,8 +28,8 @@ use crate::public_url::PublicUrl;
 use crate::services::created::with_created;
 use crate::services::download::file_of;
 use crate::services::holders::warn_if_under_replicated;
-use crate::services::jar_deploy;
-use crate::services::jar_deploy::JarPackage;
+use crate::services::jar_packages;
+use crate::services::jar_packages::JarPackage;
 use crate::state::AppState;
 use crate::state::capacity::Caller;
 
@@ -68,15 +68,15 @@ pub(crate) async fn upload(State(app): State<AppState>, request: Request) -> Res
     let key = idempotency_key(request.headers())?.filter(|key| !key.is_empty());
     let _permit = app.upload_permit(Caller::of(&request)).await?;
     let file = receive_jar(&app, request).await?;
-    let stem = key.map(|key| jar_deploy::upload_stem(&key, &file, &actor));
+    let stem = key.map(|key| jar_packages::upload_stem(&key, &file, &actor));
     if let Some(stem) = &stem
         && let Some(id) = earlier_upload(&app.fresh(Scope::default().and_all::<JarKey>()).await?, stem)?
     {
         return Ok(respond::ok(&JarUploaded::of(&id)));
     }
-    let info = jar_deploy::examine(&file).await?;
+    let info = jar_packages::examine(&file).await?;
     let JarPackage { uuid, package, holders } =
-        jar_deploy::deploy_upload(&app, &file, &actor, stem.as_deref().unwrap_or_default()).await?;
+        jar_packages::create_from_upload(&app, &file, &actor, stem.as_deref().unwrap_or_default()).await?;
     let id = format!("{uuid}_{}", file.name);
     let jar = Jar {
         package: package.id.clone(),

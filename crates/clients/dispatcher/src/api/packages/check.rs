@@ -27,7 +27,7 @@ use crate::error::ApiError;
 use crate::limits::{CHECK_ANSWER, CHECK_BYTES_PER_SECOND, CHECK_LONGEST};
 use crate::params::{flag_of, parameters_of, timeout_of};
 use crate::services::fan_out::call_all;
-use crate::services::jar_deploy::text_of;
+use crate::services::jar_packages::text_of;
 use crate::state::AppState;
 
 /// A node that has a record of a copy of the package.

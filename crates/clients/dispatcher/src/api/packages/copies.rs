@@ -17,7 +17,7 @@ use serde_json::Value;
 use crate::api::openapi::inputs::PackagePath;
 use crate::api::packages::forward::path_of;
 use crate::error::{ApiError, bad_request};
-use crate::limits::{DEPLOY_DEADLINE, NODE_ANSWER};
+use crate::limits::{CREATE_DEADLINE, NODE_ANSWER};
 use crate::params::{QueryParameters as _, Stale, parameters_of, timeout_of};
 use crate::state::AppState;
 
@@ -56,7 +56,7 @@ pub(crate) async fn pull(
 ) -> Result<Response, ApiError> {
     let package_id = PackageId::new(&name, &version)?;
     let query = parameters_of(&request, &["node", "timeout_ms"])?;
-    let limit = timeout_of(&query)?.unwrap_or(DEPLOY_DEADLINE);
+    let limit = timeout_of(&query)?.unwrap_or(CREATE_DEADLINE);
     let view = app.fresh(Scope::nodes().and_key(&PackageKey::new(&package_id))).await?;
     let Some(node) = query.non_empty("node") else {
         let text = format!("node is required: name the node to pull {package_id} to; {}", nodes_line(&view)?);

@@ -19,7 +19,7 @@ use crate::api::openapi::inputs::PackagePath;
 use crate::api::packages::forward::unknown;
 use crate::error;
 use crate::error::{ApiError, bad_request};
-use crate::limits::DEPLOY_DEADLINE;
+use crate::limits::CREATE_DEADLINE;
 use crate::params::{actor_of, parameters_of};
 use crate::services::warning::add_warning;
 use crate::state::AppState;
@@ -54,7 +54,7 @@ pub(crate) async fn register(
     let package_id = PackageId::new(&name, &version)?;
     let query = parameters_of(&request, PARAMETERS)?;
     let mut passed = Vec::new();
-    let mut within = DEPLOY_DEADLINE;
+    let mut within = CREATE_DEADLINE;
     for (parameter, value) in query.iter() {
         if parameter == "timeout_ms" {
             let wrong = || bad_request(format!("timeout_ms: expected milliseconds, found \"{value}\""));

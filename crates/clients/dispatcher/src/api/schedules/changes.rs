@@ -32,7 +32,7 @@ use crate::params::{QueryParameters as _, above_zero, actor_of, flag_of, paramet
 use crate::services::created::with_created;
 use crate::services::schedules::{no_schedule, range_of, read};
 use crate::services::teams::hand_over_files;
-use crate::services::{jar_deploy, scripts};
+use crate::services::{jar_packages, scripts};
 use crate::state::AppState;
 use crate::state::capacity::Caller;
 
@@ -99,7 +99,8 @@ pub(crate) async fn apply(
         && dry_run.as_ref().is_none_or(|dry_run| dry_run.plans)
         && let (ScheduleChange::Apply(_, run), Some(file)) = (&mut request.change, &jar)
     {
-        run.spec.program = jar_deploy::deploy_jar(&app, "private", file, &request.actor).await?.package;
+        run.spec.program =
+            jar_packages::create_from_jar(&app, "private", file, &request.actor).await?.package;
     }
     if let (Some(dry_run), ScheduleChange::Apply(policy, run)) = (&dry_run, &request.change) {
         let (old, new) = (known.as_ref().map(|record| &record.run.spec), (&run.spec, jar.as_ref()));

@@ -20,7 +20,7 @@ use rest_types::RunRequest;
 
 use super::{
     FileOwner,
-    deploy::Deployment,
+    create::Create,
     files::{self, Content, ListedFile},
 };
 use crate::{
@@ -104,7 +104,7 @@ pub struct RunPackages {
 
 struct LocalFile {
     path: PathBuf,
-    deployment: Deployment,
+    create: Create,
     is_ready: bool,
 }
 
@@ -172,7 +172,7 @@ impl RunPackages {
         let (id, is_ready) = Box::pin(self.owner.package_for(client, shared)).await?;
         let package = id.to_string();
         let bytes: u64 = content.files.iter().map(|file| file.size).sum();
-        let deployment = Deployment {
+        let create = Create {
             package: id,
             content,
             // The dispatcher chooses the nodes.
@@ -182,7 +182,7 @@ impl RunPackages {
             is_private: true,
             request_id: None,
         };
-        self.files.push(LocalFile { path: path.to_owned(), deployment, is_ready });
+        self.files.push(LocalFile { path: path.to_owned(), create, is_ready });
         Ok(package)
     }
 
@@ -193,17 +193,17 @@ impl RunPackages {
     /// Returns the parameter `to-upload` of a dry run: the packages that do not exist yet.
     pub fn to_upload(&self) -> Option<String> {
         self.missing()
-            .map(|file| file.deployment.package.to_string())
+            .map(|file| file.create.package.to_string())
             .reduce(|list, next| format!("{list},{next}"))
     }
 
     /// Says what a dry run would deploy.
     pub fn announce(&self) {
-        for LocalFile { path, deployment, .. } in self.missing() {
+        for LocalFile { path, create, .. } in self.missing() {
             eprintln!(
                 "{} would be deployed as package {}",
                 show::one_line(&path.to_string_lossy()),
-                deployment.package
+                create.package
             );
         }
     }
@@ -225,12 +225,12 @@ impl RunPackages {
         let mut globals = client.globals.clone();
         globals.team.clone_from(&self.owner.team);
         let client = globals.client();
-        for LocalFile { path, deployment, .. } in &self.files {
-            deploy_persistently(client, deployment).await?;
+        for LocalFile { path, create, .. } in &self.files {
+            create_persistently(client, create).await?;
             eprintln!(
                 "{} is deployed as package {}, which is removed when no job needs it",
                 show::one_line(&path.to_string_lossy()),
-                deployment.package
+                create.package
             );
         }
         Ok(())
@@ -258,24 +258,23 @@ impl RunPackages {
     fn has_lost_a_file(&self, failure: &Failure) -> bool {
         let is_about_a_package = failure.code == NOT_FOUND || failure.has_code(Class::PackageNotReady.code());
         let text = failure.to_string();
-        is_about_a_package
-            && self.files.iter().any(|file| text.contains(&file.deployment.package.to_string()))
+        is_about_a_package && self.files.iter().any(|file| text.contains(&file.create.package.to_string()))
     }
 }
 
 /// Deploys one file. It waits while the file's package is busy, and tries again if the coordinating node fails.
-async fn deploy_persistently(client: Client<'_>, deployment: &Deployment) -> Result<(), Failure> {
-    let deadline = Instant::now() + deployment.timeout;
+async fn create_persistently(client: Client<'_>, create: &Create) -> Result<(), Failure> {
+    let deadline = Instant::now() + create.timeout;
     let (mut creates, mut has_waited) = (1, false);
     loop {
-        let Err(failure) = deployment.deploy(client).await else { return Ok(()) };
+        let Err(failure) = create.run(client).await else { return Ok(()) };
         let cause = show::one_line(&failure.to_string());
         if Instant::now() > deadline {
             return Err(failure);
         } else if failure.is_server_error() && creates < MAX_CREATES {
             creates += 1;
             eprintln!("warning: {cause}; trying again");
-        } else if !is_passing(client, &deployment.package, &failure).await {
+        } else if !is_passing(client, &create.package, &failure).await {
             return Err(failure);
         } else if !has_waited {
             has_waited = true;

@@ -1,9 +1,9 @@
 //! Creates, reads, checks and removes packages.
 
 mod abort;
+mod coordinator_watch;
 mod copies;
-mod deploy;
-mod failover;
+mod create;
 mod files;
 mod local;
 mod modes;
@@ -31,7 +31,7 @@ use rest_types::{Checked, NodePackages, Pulled, Removal};
 pub use self::local::{Input, RunPackages};
 pub use self::{
     copies::Copies,
-    deploy::Deployment,
+    create::Create,
     files::{Content, ListedFile, read as read_files},
     owner::FileOwner,
     read::PackageSummary,

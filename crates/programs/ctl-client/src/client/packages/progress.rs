@@ -1,4 +1,4 @@
-//! Reports a deployment's progress on stderr: as one updating line on a terminal, and otherwise as one JSON event per
+//! Reports a create's progress on stderr: as one updating line on a terminal, and otherwise as one JSON event per
 //! change of a node's status.
 
 use std::collections::{HashMap, HashSet};
@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::{exit::Failure, show};
 
-/// The progress reporter of one deployment. It remembers each node's last reported status.
+/// The progress reporter of one create. It remembers each node's last reported status.
 pub(crate) struct Progress {
     package: String,
     line: show::Progress,
@@ -30,7 +30,7 @@ impl Progress {
         }
     }
 
-    /// Creates a reporter without JSON events, for a deployment that is only a step of another command.
+    /// Creates a reporter without JSON events, for a create that is only a step of another command.
     pub(crate) fn without_events(package: &PackageId) -> Self {
         Self { prints_events: false, ..Self::new(package) }
     }
@@ -40,7 +40,7 @@ impl Progress {
         self.line.bytes(format!("{}: uploading", self.package), sent, total);
     }
 
-    /// Prints a line about the deployment, unless it was printed before.
+    /// Prints a line about the create, unless it was printed before.
     pub(crate) fn note(&mut self, text: String) {
         let line = format!("{}: {text}", self.package);
         if self.notes.insert(text) {

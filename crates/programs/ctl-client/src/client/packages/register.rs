@@ -7,7 +7,7 @@ use reqwest::Method;
 use rest_types::{ErrorResponse, Registered};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{failover::CoordinatorWatch, path_of, progress::Progress};
+use super::{coordinator_watch::CoordinatorWatch, path_of, progress::Progress};
 use crate::{
     client::Client,
     client::rest::Reply,

@@ -19,8 +19,8 @@ use rest_types::{FileList, Missing, MissingFile};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{
-    failover::CoordinatorWatch, files::ListedFile, path_of, polling::load_create, progress::Progress,
-    upload::Upload,
+    coordinator_watch::CoordinatorWatch, files::ListedFile, path_of, polling::load_create,
+    progress::Progress, upload::Upload,
 };
 use crate::{
     client::Client,
@@ -29,7 +29,7 @@ use crate::{
     show,
 };
 
-/// Interval between reads of the deployment's records.
+/// Interval between reads of the create's records.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A create request. Its id makes every step idempotent.
@@ -257,7 +257,7 @@ fn upload_timed_out(last_failure: Option<Failure>) -> End {
     ))
 }
 
-/// Tells the user how to find out what became of a deployment.
+/// Tells the user how to find out what became of a create.
 pub(crate) fn status_hint(package: &PackageId) -> String {
     format!("the deployment may still be in progress: check with metactl icp status {package}")
 }

@@ -6,7 +6,7 @@ use clap::Args;
 use ctl_client::{cli::Globals, client::packages::read_files, exit::CommandResult};
 use records::PackageId;
 
-use super::deploy::DeployOptions;
+use super::create_options::CreateOptions;
 
 /// The flags of `icp create`.
 #[derive(Debug, Args)]
@@ -18,7 +18,7 @@ pub(crate) struct Create {
     #[arg(required = true)]
     paths: Vec<PathBuf>,
     #[command(flatten)]
-    options: DeployOptions,
+    options: CreateOptions,
 }
 
 impl Create {

@@ -9,7 +9,7 @@ use ctl_client::{
 };
 use records::PackageId;
 
-use super::{archive, deploy::DeployOptions};
+use super::{archive, create_options::CreateOptions};
 
 const EXAMPLES: &str = "Examples:
   metactl icp import lib-1.0.tar                    under its original name and version
@@ -27,7 +27,7 @@ pub(crate) struct Import {
     #[arg(long = "as", value_name = "NAME:VERSION")]
     package: Option<PackageId>,
     #[command(flatten)]
-    options: DeployOptions,
+    options: CreateOptions,
 }
 
 impl Import {

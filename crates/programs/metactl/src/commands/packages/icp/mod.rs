@@ -3,7 +3,7 @@
 mod archive;
 mod check;
 mod create;
-mod deploy;
+mod create_options;
 mod export;
 mod import;
 mod list;

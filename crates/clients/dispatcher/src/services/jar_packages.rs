@@ -1,11 +1,11 @@
-//! Inspects an uploaded JAR and deploys it as a package through a live node, which replicates it and reports READY.
+//! Inspects an uploaded JAR and creates its package through a live node, which replicates it and reports READY.
 
 use std::collections::HashSet;
 use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use client_runtime::body::SpooledFile;
-use client_runtime::node_api::{Deploy, NodeError, NodeResponse};
+use client_runtime::node_api::{CreateQuery, NodeError, NodeResponse};
 use flink_api::{RestError, jar};
 use http::StatusCode;
 use package_files::{FileEntry, Manifest};
@@ -29,7 +29,7 @@ pub(crate) const JAR_PATH: &str = "job.jar";
 pub(crate) const JAR_VERSION: &str = "1";
 /// The first four groups of a UUID, which have 74 variable bits. The last group has 48.
 const STEM_CHARS: usize = 24;
-/// How long to poll the store for the outcome of a deploy whose node did not respond, before the next node is tried.
+/// How long to poll the store for the outcome of a create whose node did not respond, before the next node is tried.
 const LOST_NODE_WAIT: Duration = Duration::from_secs(2);
 /// The interval between two polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -126,8 +126,8 @@ pub(crate) async fn find_shared(
     Ok(has_confirmed_copies(app, &view, &package, copies).await?.then_some(package))
 }
 
-/// Deploys a JAR as a package of its own; `origin` is `jar` or `private`.
-pub(crate) async fn deploy_jar(
+/// Stores a JAR as a package of its own; `origin` is `jar` or `private`.
+pub(crate) async fn create_from_jar(
     app: &AppState,
     origin: &'static str,
     file: &SpooledFile,
@@ -136,8 +136,8 @@ pub(crate) async fn deploy_jar(
     send_jar(app, origin, file, actor, Target::New { stem: "" }).await
 }
 
-/// Deploys an uploaded JAR as a package whose UUID starts with `stem`.
-pub(crate) async fn deploy_upload(
+/// Stores an uploaded JAR as a package whose UUID starts with `stem`.
+pub(crate) async fn create_from_upload(
     app: &AppState,
     file: &SpooledFile,
     actor: &Actor,
@@ -167,7 +167,7 @@ async fn send_jar(
     loop {
         // A failed try can take as long as a lease, so the nodes are read again.
         let nodes = app.live_nodes().await?;
-        let deploy = Deploy { origin, copies: copies_for_submission(app).await? as usize };
+        let query = CreateQuery { origin, copies: copies_for_submission(app).await? as usize };
         let Some((name, node)) = nodes.into_iter().find(|(name, _)| tried.insert(name.clone())) else {
             return Err(last.into());
         };
@@ -177,7 +177,7 @@ async fn send_jar(
             Target::Stored(uuid) => uuid.to_owned(),
         };
         let package = jar_package(&uuid)?;
-        match app.nodes.put_file_as(address, &package, &deploy, file, JAR_PATH, actor).await {
+        match app.nodes.put_file_as(address, &package, &query, file, JAR_PATH, actor).await {
             Ok(response) if response.status.is_success() => {
                 return find_ready(app, &uuid, &package).await;
             }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use ctl_client::{
     cli::{Globals, duration},
-    client::packages::{Content, Deployment},
+    client::packages::{Content, Create},
     exit::CommandResult,
     show,
 };
@@ -15,7 +15,7 @@ use crate::commands::jobs::request_id::RequestId;
 
 /// The flags that `icp create` and `icp import` share.
 #[derive(Debug, Args)]
-pub(crate) struct DeployOptions {
+pub(crate) struct CreateOptions {
     /// Nodes that must store the package: all, majority, or a comma-separated list of names.
     #[arg(long, default_value = "all")]
     nodes: String,
@@ -32,23 +32,16 @@ pub(crate) struct DeployOptions {
     request_id: RequestId,
 }
 
-impl DeployOptions {
-    /// Deploys a package and prints its status.
+impl CreateOptions {
+    /// Creates a package and prints its status.
     pub(crate) async fn run(self, globals: &Globals, package: PackageId, content: Content) -> CommandResult {
         let content = if self.ignore_modes { content.without_modes() } else { content };
         let files: Vec<_> = content.files.iter().map(|file| (&file.path, &file.blake3)).collect();
         let request_id = Some(self.request_id.of(&(package.to_string(), files)));
         let Self { nodes, timeout, .. } = self;
-        let deployment = Deployment {
-            package,
-            content,
-            nodes,
-            timeout,
-            waits: !self.no_wait,
-            is_private: false,
-            request_id,
-        };
-        let deployed = deployment.deploy(globals.client()).await?;
-        show::result(globals, &deployed, format!("{} {}", deployment.package, deployed.status()))
+        let create =
+            Create { package, content, nodes, timeout, waits: !self.no_wait, is_private: false, request_id };
+        let created = create.run(globals.client()).await?;
+        show::result(globals, &created, format!("{} {}", create.package, created.status()))
     }
 }

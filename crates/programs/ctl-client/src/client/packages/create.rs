@@ -1,4 +1,4 @@
-//! Deploys local files as a package.
+//! Creates a package from local files.
 //!
 //! The file list reserves the package. Only the missing files are then uploaded, and the records are polled
 //! until the request has an outcome. A failed upload and a signal roll the create back.
@@ -34,15 +34,15 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(45);
 /// The throughput of a slow, busy disk.
 const MIN_VERIFIED_BYTES_PER_SECOND: u64 = 16 << 20;
 
-/// A request to deploy local files as a package.
-pub struct Deployment {
+/// A request to create a package from local files.
+pub struct Create {
     /// The package to create.
     pub package: PackageId,
     /// The local files and empty directories.
     pub content: Content,
     /// The nodes that must store it: all, majority, or a comma-separated list of names.
     pub nodes: String,
-    /// The timeout for the whole deployment.
+    /// The timeout for the whole create.
     pub timeout: Duration,
     /// Whether to wait, after the upload, until the nodes have fetched the package.
     pub waits: bool,
@@ -52,10 +52,10 @@ pub struct Deployment {
     pub request_id: Option<String>,
 }
 
-/// The result of a deployment.
+/// The result of a create.
 #[derive(Serialize)]
 #[serde(untagged)]
-pub enum Deployed {
+pub enum Created {
     /// The package's status after the caller has waited for it.
     Complete(Box<PackageStatus>),
     /// The coordinator has every file, and the caller does not wait for the other nodes.
@@ -67,7 +67,7 @@ pub enum Deployed {
     },
 }
 
-impl Deployed {
+impl Created {
     /// Returns the package's status, such as READY.
     pub fn status(&self) -> &'static str {
         match self {
@@ -77,9 +77,9 @@ impl Deployed {
     }
 }
 
-impl Deployment {
-    /// Deploys the package and returns its status. SIGINT and SIGTERM roll the create back.
-    pub async fn deploy(&self, client: Client<'_>) -> Result<Deployed, Failure> {
+impl Create {
+    /// Creates the package and returns its status. SIGINT and SIGTERM roll the create back.
+    pub async fn run(&self, client: Client<'_>) -> Result<Created, Failure> {
         let mut query = format!("private={}", self.is_private);
         // The default is all nodes, or for a job's local file those that the dispatcher chooses.
         if self.nodes != "all" {
@@ -103,7 +103,7 @@ impl Deployment {
         let mut signals = Signals::listen()?;
         let mut op = None;
         let code = tokio::select! {
-            outcome = Box::pin(self.create(&mut request, &mut op)) => return outcome,
+            outcome = Box::pin(self.send_and_wait(&mut request, &mut op)) => return outcome,
             code = signals.next() => code,
         };
         request.progress.end();
@@ -136,7 +136,11 @@ impl Deployment {
     }
 
     /// Runs the request to its end. Sets `op` as soon as the package is reserved.
-    async fn create(&self, request: &mut Request<'_>, op: &mut Option<String>) -> Result<Deployed, Failure> {
+    async fn send_and_wait(
+        &self,
+        request: &mut Request<'_>,
+        op: &mut Option<String>,
+    ) -> Result<Created, Failure> {
         let (package, client) = (&self.package, request.client);
         // Under another id, a repeated command would be rejected until the reservation has expired.
         let listed = request.begin().await.map_err(|failure| match &self.request_id {
@@ -157,8 +161,8 @@ impl Deployment {
         let end = request.finish(begun, self.waits).await;
         request.progress.end();
         match end? {
-            End::Ready(view) => Ok(Deployed::Complete(Box::new(self.ready(&view, &mut request.progress)?))),
-            End::Uploaded => Ok(Deployed::Uploaded { status: "CREATING", op: op.clone() }),
+            End::Ready(view) => Ok(Created::Complete(Box::new(self.ready(&view, &mut request.progress)?))),
+            End::Uploaded => Ok(Created::Uploaded { status: "CREATING", op: op.clone() }),
             End::UploadFailed(failure) => {
                 Err(failure.with_note(&abort(client, &request.dispatchers, package, op).await))
             }
@@ -196,11 +200,11 @@ impl Deployment {
 }
 
 /// Reports a package that existed before, and warns about its copies that could not be repaired.
-fn existing(status: PackageStatus) -> Deployed {
+fn existing(status: PackageStatus) -> Created {
     for (node, error) in status.nodes.iter().filter_map(|copy| Some((&copy.node, copy.error.as_ref()?))) {
         eprintln!("warning: node {node} has no intact copy: {}", show::plain(error));
     }
-    Deployed::Complete(Box::new(status))
+    Created::Complete(Box::new(status))
 }
 
 const SINGLE_COPY: &str = "the package is lost if that node fails before another has a copy";
