@@ -69,8 +69,12 @@ async fn record(node: &NodeState, subject: &Subject, verdict: &Verdict) -> bool 
     let (program, is_broken) = (node.options.config.java.clone(), text.is_some());
     let java = blocking(move || find_program(&program).ok().map(|path| path.display().to_string())).await;
     findings.send_if_modified(|findings| {
-        let has_moved = fault == Fault::JAVA && std::mem::replace(&mut findings.java, java) != findings.java;
-        note(findings.faults.entry(fault.clone()).or_default(), &fault, text) || has_moved
+        let has_java_moved = fault == Fault::JAVA && findings.java != java;
+        if has_java_moved {
+            findings.java = java;
+        }
+        let has_fault_changed = note(findings.faults.entry(fault.clone()).or_default(), &fault, text);
+        has_java_moved || has_fault_changed
     });
     is_broken
 }

@@ -1,4 +1,4 @@
-//! Measures a deployment's delays and timeouts in steady time, so that no wall clock ends a job or passes a verdict (P12).
+//! Measures a deployment's delays and timeouts in steady time, so that no wall clock ends a job or passes a verdict (P12a).
 //!
 //! The records say by dates when something began. The step that first sees such a date stores the steady time beside it,
 //! in the deployment's record, and the timeout counts from that. From then on the date is only a name, so it may be from

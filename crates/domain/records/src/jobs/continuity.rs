@@ -27,7 +27,7 @@ pub enum Continuation {
     Origin,
     /// A checkpoint or savepoint of its own. The path is missing only for a restart in place.
     Snapshot(Option<String>),
-    /// It would not be the newest state, for this reason, which is a predicate of the job.
+    /// The restart would lose state. The text says why, and completes a sentence that starts with "the job".
     Lost(String),
 }
 
@@ -44,23 +44,39 @@ pub(super) enum Newest<'a> {
     Savepoint(&'a StateSnapshot),
 }
 
-/// A savepoint that does not stop its job commits no output, and Flink aborts its transactions when it restarts from
-/// earlier state. So with checkpointing, it counts only in place of a checkpoint that cannot be restored, and only until
-/// such a restart.
+/// Returns the snapshot that matches the output that a job has committed.
+///
+/// That is the last checkpoint, unless a later savepoint matches. A savepoint matches in three cases:
+///
+/// - It has stopped the job, which commits the output up to it.
+/// - The job takes no checkpoints.
+/// - No checkpoint can be restored, and Flink has not restarted the job since the savepoint.
+///
+/// Otherwise it does not match, because a savepoint that leaves its job running commits no output. If Flink then restarts
+/// the job from earlier state, it aborts the savepoint's transactions.
 pub(super) fn newest<'a>(snapshots: &'a Snapshots, tracking: &Tracking) -> Option<Newest<'a>> {
     let checkpoint = snapshots.checkpoint.as_ref();
-    let counts = |savepoint: &&StateSnapshot| {
-        let is_current = match (&tracking.start, tracking.started_at_ms) {
-            (Some(start), Some(at_ms)) if start.at_ms == at_ms => start.after_id < savepoint.id,
-            // A node of an earlier release has recorded the start.
-            (_, Some(at_ms)) => at_ms <= savepoint.completed_at,
-            (_, None) => true,
-        };
-        let stands_in = is_current && checkpoint.is_none_or(|checkpoint| checkpoint.path.is_none());
-        checkpoint.is_none_or(|checkpoint| checkpoint.id < savepoint.id)
-            && (snapshots.stopped || snapshots.interval_ms == Some(0) || stands_in)
-    };
-    snapshots.savepoints.last().filter(counts).map(Newest::Savepoint).or(checkpoint.map(Newest::Checkpoint))
+    if let Some(savepoint) = snapshots.savepoints.last()
+        && checkpoint.is_none_or(|checkpoint| checkpoint.id < savepoint.id)
+    {
+        let takes_no_checkpoints = snapshots.interval_ms == Some(0);
+        let can_restore_checkpoint = checkpoint.is_some_and(|checkpoint| checkpoint.path.is_some());
+        let replaces_checkpoint = !can_restore_checkpoint && is_since_last_start(savepoint, tracking);
+        if snapshots.stopped || takes_no_checkpoints || replaces_checkpoint {
+            return Some(Newest::Savepoint(savepoint));
+        }
+    }
+    checkpoint.map(Newest::Checkpoint)
+}
+
+/// True if Flink has not restarted the job since it took the savepoint.
+fn is_since_last_start(savepoint: &StateSnapshot, tracking: &Tracking) -> bool {
+    let Some(started_at_ms) = tracking.started_at_ms else { return true };
+    match &tracking.start {
+        Some(start) if start.at_ms == started_at_ms => start.after_id < savepoint.id,
+        // A node of an earlier release has recorded only the time of the start.
+        _ => started_at_ms <= savepoint.completed_at,
+    }
 }
 
 /// Returns the state that a job continues from after a restart of this kind.

@@ -1,4 +1,4 @@
-//! Makes a schedule follow a calendar that has stepped back (P12).
+//! Makes a schedule follow a calendar that has stepped back (P12a).
 //!
 //! A schedule cannot tell whether the calendar was ahead before, or is behind now. In the first case it must run the coming
 //! due times again, so it returns to the present. In the second, the calendar later jumps to where it was, and the due times

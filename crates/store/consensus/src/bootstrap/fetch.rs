@@ -149,9 +149,14 @@ impl Repair {
 
     /// Finishes without peers, if that loses nothing. A file that is missing may only have been moved.
     fn alone(mut self, storage: &Storage) -> Option<Start> {
-        self.remains.unreadable.iter().for_each(|(selection, _)| self.search.correct(selection.table()));
-        let is_complete = self.search.wanted.is_empty() && self.remains.lost.is_empty();
-        is_complete.then(|| self.finish(storage).ok())?
+        for (selection, _) in &self.remains.unreadable {
+            self.search.correct(selection.table());
+        }
+        let needs_peers = !self.search.wanted.is_empty() || !self.remains.lost.is_empty();
+        if needs_peers {
+            return None;
+        }
+        self.finish(storage).ok()
     }
 
     fn finish(self, storage: &Storage) -> Result<Start, CheckpointError> {

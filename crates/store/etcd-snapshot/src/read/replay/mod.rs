@@ -16,11 +16,8 @@ use kv_types::limits::{MAX_LEASE_TTL_S, MIN_LEASE_TTL_S};
 use kv_types::{KeyRange, KeyValue, LeaseId};
 use prost::Message as _;
 
-use self::request::{Compare, Delete, Logged, Name, Op, Put, Request, Txn, UserRole};
+use self::request::{Compare, Delete, Logged, Name, Op, Put, Relation, Request, Target, Txn, UserRole};
 use crate::record::{Header, KeyVersion, Lease, Role, User};
-
-/// The `target` of a compare of values.
-const VALUE: i32 = 3;
 
 /// The requests, and what they can observe of the database.
 #[derive(Default)]
@@ -54,7 +51,7 @@ impl Replay {
     }
 
     fn note_compared(&mut self, txn: &Txn) {
-        let by_value = txn.compares.iter().filter(|compare| compare.target == VALUE);
+        let by_value = txn.compares.iter().filter(|compare| compare.target == i32::from(Target::Value));
         self.compared.extend(by_value.map(|compare| compare.key.clone()));
         let nested = txn.success.iter().chain(&txn.failure).filter_map(|op| op.txn.as_ref());
         nested.for_each(|txn| self.note_compared(txn));
@@ -167,28 +164,37 @@ impl Replay {
         Some(())
     }
 
-    /// Evaluates a compare. A missing key has zeros for numbers, and fails every compare of its value.
+    /// Evaluates a compare, or returns `None` if its result is not known. A missing key has zeros for numbers, and fails every
+    /// compare of its value.
     fn holds(&self, compare: &Compare) -> Option<bool> {
+        let target = Target::try_from(compare.target).ok()?;
         let missing = KeyValue::default();
         let mut kvs: Vec<_> = self.range(&compare.key, &compare.range_end).collect();
         if kvs.is_empty() {
-            if compare.target == VALUE {
+            if target == Target::Value {
                 return Some(false);
             }
             kvs.push(&missing);
         }
-        kvs.into_iter().try_fold(true, |all, kv| {
-            let order = match compare.target {
-                0 => kv.version.cmp(&compare.version),
-                1 => kv.create_revision.cmp(&compare.create_revision),
-                2 => kv.mod_revision.cmp(&compare.mod_revision),
-                VALUE if self.compared.contains(&kv.key) => kv.value.cmp(&compare.value),
-                4 => kv.lease.cmp(&compare.lease),
-                _ => return None,
+        let relation = Relation::try_from(compare.result).ok()?;
+        let mut holds_for_all = true;
+        for kv in kvs {
+            let order = match target {
+                Target::Version => kv.version.cmp(&compare.version),
+                Target::CreateRevision => kv.create_revision.cmp(&compare.create_revision),
+                Target::ModRevision => kv.mod_revision.cmp(&compare.mod_revision),
+                Target::Value if self.compared.contains(&kv.key) => kv.value.cmp(&compare.value),
+                Target::Value => return None,
+                Target::Lease => kv.lease.cmp(&compare.lease),
             };
-            let results = [order.is_eq(), order.is_gt(), order.is_lt(), order.is_ne()];
-            Some(all && *results.get(usize::try_from(compare.result).ok()?)?)
-        })
+            holds_for_all &= match relation {
+                Relation::Equal => order.is_eq(),
+                Relation::Greater => order.is_gt(),
+                Relation::Less => order.is_lt(),
+                Relation::NotEqual => order.is_ne(),
+            };
+        }
+        Some(holds_for_all)
     }
 
     fn range(&self, key: &Bytes, end: &Bytes) -> impl Iterator<Item = &KeyValue> + use<'_> {

@@ -85,10 +85,10 @@ pub(super) struct Op {
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Compare {
-    /// Equal, greater, less or not equal, from 0.
+    /// A [`Relation`].
     #[prost(int32, tag = "1")]
     pub(super) result: i32,
-    /// The field to compare, counted from `version`.
+    /// A [`Target`].
     #[prost(int32, tag = "2")]
     pub(super) target: i32,
     #[prost(bytes = "bytes", tag = "3")]
@@ -105,6 +105,25 @@ pub(super) struct Compare {
     pub(super) lease: i64,
     #[prost(bytes = "bytes", tag = "64")]
     pub(super) range_end: Bytes,
+}
+
+/// How a key's field must relate to the operand of a compare.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration)]
+pub(super) enum Relation {
+    Equal = 0,
+    Greater = 1,
+    Less = 2,
+    NotEqual = 3,
+}
+
+/// The field of a key that a compare reads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration)]
+pub(super) enum Target {
+    Version = 0,
+    CreateRevision = 1,
+    ModRevision = 2,
+    Value = 3,
+    Lease = 4,
 }
 
 /// A request that starts with a revision or a lease id.

@@ -50,7 +50,8 @@ fn put_if(compare: Compare, leases: &[i64]) -> Txn {
 #[test]
 fn only_a_request_that_the_database_does_not_reflect_is_a_change() {
     let absent = |key: &'static str| Compare { key: key.into(), target: 1, ..Compare::default() };
-    let equals = |value: &'static str| Compare { target: VALUE, value: value.into(), ..absent("k") };
+    let equals =
+        |value: &'static str| Compare { target: Target::Value.into(), value: value.into(), ..absent("k") };
     let nested = |txn| Txn { success: vec![Op { txn: Some(txn), ..Op::default() }], ..Txn::default() };
     let txn = Request::Txn;
     let compact = |value| Request::Compact(Number { value });
