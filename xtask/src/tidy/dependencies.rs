@@ -1,6 +1,10 @@
 //! Checks the dependencies between the workspace's crates, on restricted external crates, and of the crates without I/O.
+//! An allowed dependency that nothing uses is an error too, so the lists here describe the real graph.
 
-use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, Package};
+use std::fs;
+
+use anyhow::Context as _;
+use cargo_metadata::{DependencyKind, MetadataCommand, Package};
 
 use crate::tools;
 
@@ -266,23 +270,88 @@ const RESTRICTED: &[(&str, &[&str])] = &[
 const PURE_CRATES: &[&str] = &["kv-types", "state-machine"];
 const IMPURE_DEPENDENCIES: &[&str] = &["tokio", "rand", "rustix", "libc", "reqwest", "axum", "tonic"];
 
-pub(crate) fn check() -> anyhow::Result<Vec<String>> {
-    let metadata = MetadataCommand::new().manifest_path(tools::root().join("Cargo.toml")).no_deps().exec()?;
-    Ok(metadata.packages.iter().flat_map(|package| violations_of(package, &metadata)).collect())
+/// The folders of `crates/`. A crate may depend only on its own folder and on those before it.
+const FOLDERS: [&str; 5] = ["common", "store", "domain", "clients", "programs"];
+
+/// A crate of the workspace.
+struct Crate<'a> {
+    name: &'a str,
+    /// The position of its folder in [`FOLDERS`]. The crates outside `crates/` come after all of them.
+    layer: usize,
+    /// Its dependencies, without dev-dependencies.
+    dependencies: Vec<&'a str>,
+    /// The text of its Rust files, apart from integration tests.
+    source: String,
 }
 
-fn violations_of(package: &Package, metadata: &Metadata) -> Vec<String> {
-    let name = package.name.as_str();
+impl<'a> Crate<'a> {
+    fn read(package: &'a Package, files: &[String]) -> anyhow::Result<Self> {
+        let root = tools::root();
+        let directory =
+            package.manifest_path.as_std_path().parent().context("a manifest has no directory")?;
+        let mut source = String::new();
+        for file in files.iter().filter(|file| file.ends_with(".rs")).map(|file| root.join(file)) {
+            if file.starts_with(directory.join("src")) {
+                source +=
+                    &fs::read_to_string(&file).with_context(|| format!("reading {}", file.display()))?;
+            }
+        }
+        let folder =
+            FOLDERS.iter().position(|folder| directory.starts_with(root.join("crates").join(folder)));
+        let dependencies =
+            package.dependencies.iter().filter(|used| used.kind != DependencyKind::Development);
+        Ok(Self {
+            name: package.name.as_str(),
+            layer: folder.unwrap_or(FOLDERS.len()),
+            dependencies: dependencies.map(|used| used.name.as_str()).collect(),
+            source,
+        })
+    }
+
+    /// True if it depends on the crate `name`, and its code refers to it.
+    fn uses(&self, name: &str) -> bool {
+        self.dependencies.contains(&name) && self.source.contains(&format!("{}::", name.replace('-', "_")))
+    }
+}
+
+pub(crate) fn check(files: &[String]) -> anyhow::Result<Vec<String>> {
+    let metadata = MetadataCommand::new().manifest_path(tools::root().join("Cargo.toml")).no_deps().exec()?;
+    let crates = metadata.packages.iter().map(|package| Crate::read(package, files));
+    let crates = crates.collect::<anyhow::Result<Vec<_>>>()?;
+    let mut violations: Vec<String> = crates.iter().flat_map(|user| violations_of(user, &crates)).collect();
+    let allowed =
+        ALLOWED_DEPENDENCIES.iter().flat_map(|(user, all)| all.iter().map(move |used| (*user, *used)));
+    let restricted = RESTRICTED.iter().flat_map(|(used, all)| all.iter().map(move |user| (*user, *used)));
+    violations.extend(unused(allowed.chain(restricted), &crates));
+    Ok(violations)
+}
+
+/// Reports each allowed pair of a crate and its dependency that no code needs.
+fn unused<'a>(allowed: impl Iterator<Item = (&'a str, &'a str)>, crates: &[Crate<'_>]) -> Vec<String> {
+    allowed
+        .filter(|(user, used)| !crates.iter().any(|found| found.name == *user && found.uses(used)))
+        .map(|(user, used)| {
+            format!("{user} does not use {used}: remove it from its Cargo.toml and from {}", file!())
+        })
+        .collect()
+}
+
+fn violations_of(user: &Crate<'_>, crates: &[Crate<'_>]) -> Vec<String> {
+    let name = user.name;
     let entry = ALLOWED_DEPENDENCIES.iter().find(|(from, _)| *from == name).map(|(_, to)| *to);
     let Some(allowed) = entry else {
         return vec![format!("{name}: add it to ALLOWED_DEPENDENCIES")];
     };
-    let in_workspace = |used: &str| metadata.packages.iter().any(|package| package.name.as_str() == used);
     let mut violations = Vec::new();
-    for dependency in package.dependencies.iter().filter(|dep| dep.kind != DependencyKind::Development) {
-        let used = dependency.name.as_str();
-        if in_workspace(used) && !allowed.contains(&used) {
-            violations.push(format!("{name} must not use {used}: see ALLOWED_DEPENDENCIES"));
+    for &used in &user.dependencies {
+        if let Some(found) = crates.iter().find(|found| found.name == used) {
+            if !allowed.contains(&used) {
+                violations.push(format!("{name} must not use {used}: see ALLOWED_DEPENDENCIES"));
+            }
+            if found.layer > user.layer {
+                violations
+                    .push(format!("{name} must not use {used}, which is in a later folder: see FOLDERS"));
+            }
         }
         if let Some((_, users)) = RESTRICTED.iter().find(|(restricted, _)| *restricted == used)
             && !users.contains(&name)
@@ -294,4 +363,37 @@ fn violations_of(package: &Package, metadata: &Metadata) -> Vec<String> {
         }
     }
     violations
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn package<'a>(name: &'a str, layer: usize, dependencies: &[&'a str], source: &str) -> Crate<'a> {
+        Crate { name, layer, dependencies: dependencies.to_vec(), source: source.to_owned() }
+    }
+
+    #[test]
+    fn an_allowed_dependency_must_be_declared_and_used() {
+        let crates = [package("a", 0, &["in-use", "idle"], "use in_use::Thing;")];
+        let allowed = [("a", "in-use"), ("a", "idle"), ("a", "undeclared"), ("removed", "in-use")];
+
+        let found = unused(allowed.into_iter(), &crates);
+
+        let found: Vec<_> = found.iter().map(|line| line.split(':').next().unwrap()).collect();
+        assert_eq!(
+            found,
+            ["a does not use idle", "a does not use undeclared", "removed does not use in-use"]
+        );
+    }
+
+    #[test]
+    fn a_crate_depends_on_no_later_folder() {
+        let user = package("state-machine", 1, &["kv-types"], "");
+        assert!(violations_of(&user, &[package("kv-types", 1, &[], "")]).is_empty());
+        assert_eq!(
+            violations_of(&user, &[package("kv-types", 2, &[], "")]),
+            ["state-machine must not use kv-types, which is in a later folder: see FOLDERS"]
+        );
+    }
 }

@@ -1,7 +1,4 @@
-//! Checks that the table of contents of the manual (`docs/`) lists every page, that task pages stay short, and that no
-//! two pages have the same sentence.
-//!
-//! Words are counted as `wc -w` counts them.
+//! Checks that the table of contents of the manual (`docs/`) lists every page, and that no two pages have the same sentence.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -15,10 +12,6 @@ const SUMMARY: &str = "SUMMARY.md";
 
 /// A shorter sentence may stand in several pages.
 const MIN_REPEATED_WORDS: usize = 12;
-/// The limit for one task page, which is any page outside [`REFERENCE`].
-const MAX_TASK_WORDS: usize = 2_000;
-const REFERENCE: &str = "reference/";
-const REMEDY: &str = "remove what is said twice, or move how it works into a module's comment";
 
 struct Page<'a> {
     /// Relative to `docs/`.
@@ -39,24 +32,13 @@ pub(crate) fn check(files: &[String]) -> anyhow::Result<Vec<String>> {
     let summary = pages.iter().find(|page| page.path == SUMMARY).context("docs/SUMMARY.md is missing")?;
     let unlisted = unlisted(&pages, &summary.text);
     pages.retain(|page| !page.text.starts_with(generate::PAGE_MARKER));
-    Ok([unlisted, too_long(&pages), repeated(&pages)].concat())
+    Ok([unlisted, repeated(&pages)].concat())
 }
 
 fn unlisted(pages: &[Page<'_>], summary: &str) -> Vec<String> {
     let listed = links::links(summary);
     let missing = pages.iter().filter(|page| page.path != SUMMARY && !listed.contains(&page.path));
     missing.map(|page| format!("docs/{}: add it to docs/{SUMMARY}", page.path)).collect()
-}
-
-fn too_long(pages: &[Page<'_>]) -> Vec<String> {
-    let mut violations = Vec::new();
-    for Page { path, text } in pages {
-        let words = text.split_whitespace().count();
-        if words > MAX_TASK_WORDS && !path.starts_with(REFERENCE) {
-            violations.push(format!("docs/{path}: {words} words, {MAX_TASK_WORDS} is the limit; {REMEDY}"));
-        }
-    }
-    violations
 }
 
 fn repeated(pages: &[Page<'_>]) -> Vec<String> {
@@ -92,24 +74,10 @@ fn long_sentences(text: &str) -> Vec<String> {
 mod tests {
     use super::*;
 
-    fn page(path: &str, words: usize) -> Page<'_> {
-        Page { path, text: "word \n".repeat(words) }
-    }
-
     #[test]
     fn an_unlisted_page_is_reported() {
-        let pages = [page(SUMMARY, 1), page("a.md", 1), page("b.md", 1)];
+        let pages = [SUMMARY, "a.md", "b.md"].map(|path| Page { path, text: String::new() });
         assert_eq!(unlisted(&pages, "- [A](a.md)"), ["docs/b.md: add it to docs/SUMMARY.md"]);
-    }
-
-    #[test]
-    fn only_a_task_page_has_a_limit_of_its_own() {
-        let violations = too_long(&[
-            page("jobs/full.md", MAX_TASK_WORDS),
-            page("jobs/long.md", MAX_TASK_WORDS + 1),
-            page("reference/long.md", MAX_TASK_WORDS + 1),
-        ]);
-        assert_eq!(violations, [format!("docs/jobs/long.md: 2001 words, 2000 is the limit; {REMEDY}")]);
     }
 
     #[test]

@@ -17,11 +17,11 @@ use anyhow::bail;
 use crate::tools;
 
 pub(crate) fn run() -> anyhow::Result<()> {
-    let mut violations = dependencies::check()?;
+    let files = files()?;
+    let mut violations = dependencies::check(&files)?;
     violations.extend(reasons::check()?);
     violations.extend(controls::check()?);
     violations.extend(named_tests::check()?);
-    let files = files()?;
     violations.extend(text::check(&files)?);
     violations.extend(links::check(&tools::root(), &files, &links::MARKDOWN)?);
     violations.extend(manual::check(&files)?);
