@@ -1,4 +1,4 @@
-//! Provides the time that planners get, so that no single host's clock decides anything (P12).
+//! Provides the time that planners get, so that no single host's clock decides anything (P12a).
 //!
 //! This crate serves Metastore's own processes, and is not offered to other programs.
 //!

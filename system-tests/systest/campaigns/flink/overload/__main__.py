@@ -1,4 +1,4 @@
-"""Floods a secured cluster with puts and submissions, while a Flink application and a JVM service run (P12).
+"""Floods a secured cluster with puts and submissions, while a Flink application and a JVM service run (P12c, P12d).
 
 The disks are slow, so that a small machine can exceed their capacity. The flood must cost the jobs, the leases and two light users
 nothing, and the operator must see it and be able to clean up after it. The logs stay in DIR/round/cluster.
