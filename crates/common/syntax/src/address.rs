@@ -1,8 +1,12 @@
 //! Parses network addresses as users type them: `HOST:PORT`, a host alone, an `http://` URL, IPv6 in brackets.
+//!
+//! [`url()`] parses a text whose parts are needed. The other functions keep the text as it was typed, because addresses are
+//! stored and compared as text, and a parsed URL has lost its default port and the case of its host.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use thiserror::Error;
+use url::Url;
 
 /// Why a text is not an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
@@ -36,6 +40,31 @@ pub enum AddressError {
     NotAnIp,
 }
 
+/// Parses a URL. A text without a scheme, such as `HOST:PORT`, gets `default_scheme`.
+pub fn url(text: &str, default_scheme: &str) -> Option<Url> {
+    Url::parse(&with_scheme(text, default_scheme)).ok()
+}
+
+/// Returns the scheme of a URL and what follows it, or `None` for a bare address or a path.
+pub fn split_scheme(text: &str) -> Option<(&str, &str)> {
+    text.split_once("://")
+}
+
+/// True for a URL, and false for a bare address or a path.
+pub fn has_scheme(text: &str) -> bool {
+    split_scheme(text).is_some()
+}
+
+/// Removes the scheme, if there is one.
+pub fn without_scheme(text: &str) -> &str {
+    split_scheme(text).map_or(text, |(_, rest)| rest)
+}
+
+/// Adds `default_scheme` to a text that has none.
+pub fn with_scheme(text: &str, default_scheme: &str) -> String {
+    if has_scheme(text) { text.to_owned() } else { format!("{default_scheme}://{text}") }
+}
+
 /// Returns `text` as `HOST:PORT`. A host alone gets `default_port`.
 pub fn host_port(text: &str, default_port: Option<u16>) -> Result<String, AddressError> {
     let (host, port) = split(text)?;
@@ -47,7 +76,7 @@ pub fn host_port(text: &str, default_port: Option<u16>) -> Result<String, Addres
 
 /// Returns a store endpoint as `HOST:PORT`. A host alone gets etcd's client port; a URL without a port means port 80.
 pub fn store_endpoint(text: &str) -> Result<String, AddressError> {
-    host_port(text, Some(if text.contains("://") { 80 } else { 2379 }))
+    host_port(text, Some(if has_scheme(text) { 80 } else { 2379 }))
 }
 
 /// Like [`store_endpoint`], and returns an `https` URL as `https://HOST:PORT`. Its default port is 443.
@@ -60,7 +89,7 @@ pub fn store_url(text: &str) -> Result<String, AddressError> {
 
 /// Returns what follows the scheme of an `https` URL.
 pub fn strip_https(text: &str) -> Option<&str> {
-    let (scheme, rest) = crate::text::trim(text).split_once("://")?;
+    let (scheme, rest) = split_scheme(crate::text::trim(text))?;
     scheme.eq_ignore_ascii_case("https").then_some(rest)
 }
 
@@ -91,7 +120,7 @@ fn is_number(text: &str) -> bool {
 /// Splits into the host, which may be empty and has brackets if it is IPv6, and the port.
 fn split(text: &str) -> Result<(String, Option<u16>), AddressError> {
     let text = crate::text::trim(text);
-    let text = match text.split_once("://") {
+    let text = match split_scheme(text) {
         None => text,
         Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => rest,
         Some((scheme, _)) if scheme.eq_ignore_ascii_case("https") => return Err(AddressError::Tls),
@@ -133,6 +162,15 @@ mod tests {
         ] {
             assert_eq!(store_endpoint(text).as_deref(), Ok(clean), "{text:?}");
         }
+    }
+
+    #[test]
+    fn a_bare_address_is_a_url_with_the_default_scheme() {
+        assert_eq!(url("flink:8081/ui", "https").unwrap().as_str(), "https://flink:8081/ui");
+        assert_eq!(url("http://flink:8081", "https").unwrap().as_str(), "http://flink:8081/");
+        assert_eq!(url("flink:port", "http"), None);
+        assert_eq!(with_scheme("Flink:80", "http"), "http://Flink:80");
+        assert_eq!(without_scheme("http://Flink:80"), "Flink:80");
     }
 
     #[test]
