@@ -67,7 +67,7 @@ impl PublicUrl {
             return Err("must not contain credentials: the value is published to every client".into());
         }
         let invalid = || format!("expected HOST:PORT or http[s]://HOST[:PORT][/PREFIX], found \"{text}\"");
-        let (scheme, rest) = text.split_once("://").unwrap_or((default_scheme, text));
+        let (scheme, rest) = syntax::address::split_scheme(text).unwrap_or((default_scheme, text));
         let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
         let is_https = scheme.eq_ignore_ascii_case("https");
         if !(is_https || scheme.eq_ignore_ascii_case("http")) || !is_authority(authority) {

@@ -213,7 +213,7 @@ fn normal_origin(text: &str) -> Option<String> {
 /// Returns the host of a URL or of `HOST[:PORT]`, in lower case, without brackets or a trailing dot.
 pub fn host_of(address: &str) -> String {
     let address = address.trim();
-    let authority = address.split_once("://").map_or(address, |(_, rest)| rest);
+    let authority = syntax::address::without_scheme(address);
     let authority = authority.split('/').next().unwrap_or_default();
     let host = match authority.strip_prefix('[') {
         Some(rest) => rest.split(']').next().unwrap_or_default(),

@@ -10,7 +10,9 @@ use jiff::{Span, SpanRelativeTo};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DurationError {
     /// A number or a unit is missing or malformed, or a number is more than 20,000 years.
-    #[error("expected a number and a unit (ms, s, m, h, d), such as 500ms, 5s, 1h30m or 7d, below 10,000 years")]
+    #[error(
+        "expected a number and a unit (ms, s, m, h, d), such as 500ms, 5s, 1h30m or 7d, below 10,000 years"
+    )]
     Syntax,
     /// The value has a fraction that cannot be represented exactly.
     #[error("the fraction is too precise; use a whole number of a smaller unit, down to ms")]
@@ -91,8 +93,8 @@ mod tests {
     #[test]
     fn malformed_text_is_a_syntax_error() {
         for text in [
-            "", " ", "5", "s", "-1s", "1h30", "1 5s", "1.s", ".5s", "1,5s", "1M", "0.5d", "1,000s",
-            "1s ago", "P1M", "PT", "PT0", "1e3s", "5s!",
+            "", " ", "5", "s", "-1s", "1h30", "1 5s", "1.s", ".5s", "1,5s", "1M", "0.5d", "1,000s", "1s ago",
+            "P1M", "PT", "PT0", "1e3s", "5s!",
         ] {
             assert_eq!(parse(text), Err(DurationError::Syntax), "{text:?}");
         }

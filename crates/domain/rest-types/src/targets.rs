@@ -18,7 +18,7 @@ impl ScrapeTarget {
     /// Returns `None` unless `url` is `http[s]://HOST[:PORT]/PATH`. Prometheus percent-encodes the path.
     pub fn new(url: &str, labels: &[(&str, &str)]) -> Option<Self> {
         let (scheme, rest) =
-            url.split_once("://").filter(|(scheme, _)| ["http", "https"].contains(scheme))?;
+            syntax::address::split_scheme(url).filter(|(scheme, _)| ["http", "https"].contains(scheme))?;
         let (address, path) = rest.split_at(rest.find('/')?);
         let location = [("__scheme__", scheme), ("__metrics_path__", path)];
         let labels = labels.iter().chain(&location).map(|(name, value)| ((*name).into(), (*value).into()));

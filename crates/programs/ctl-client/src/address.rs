@@ -22,7 +22,7 @@ pub fn store_endpoint(item: &str) -> Result<String, String> {
     }
     // Output names an endpoint as it was given.
     let endpoint = address::store_url(item).map_err(|error| error.to_string())?;
-    Ok(if item.contains("://") && !is_tls(item) { format!("http://{endpoint}") } else { endpoint })
+    Ok(if address::has_scheme(item) && !is_tls(item) { format!("http://{endpoint}") } else { endpoint })
 }
 
 /// Trims an item of a list. It may have one stray quote, because a quoted list is split at its commas first.
@@ -37,7 +37,7 @@ pub(crate) fn is_tls(address: &str) -> bool {
 
 /// Returns an address without its scheme.
 pub fn without_scheme(address: &str) -> &str {
-    address.split_once("://").map_or(address, |(_, rest)| rest).trim_end_matches('/')
+    address::without_scheme(address).trim_end_matches('/')
 }
 
 /// Returns an address with the scheme `https`, or `unixs` if it is a socket.
@@ -56,7 +56,7 @@ pub fn dispatcher_url(item: &str, tls: bool) -> Result<String, String> {
             "a URL must not have a user name or a query; set METACTL_TOKEN to pass a token".to_owned()
         );
     }
-    let url = if item.contains("://") {
+    let url = if address::has_scheme(item) {
         item.to_owned()
     } else {
         let (host, prefix) = item.split_at(item.find('/').unwrap_or(item.len()));

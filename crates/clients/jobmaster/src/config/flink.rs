@@ -98,8 +98,9 @@ impl FlinkSettings {
 
 /// Rejects a URL with a path if the installation's CLI would ignore that path.
 fn check_path_prefix(config: &NodeConfig) -> Result<(), ConfigError> {
-    let has_path =
-        |url: &String| url.rsplit("://").next().is_some_and(|url| url.trim_end_matches('/').contains('/'));
+    let has_path = |text: &String| {
+        syntax::address::url(text.trim(), "http").is_some_and(|url| !url.path().trim_matches('/').is_empty())
+    };
     let home = &config.flink_home;
     if home.as_os_str().is_empty() || !config.flink_rest.iter().any(has_path) {
         return Ok(());

@@ -90,10 +90,8 @@ fn builder(flink: &BTreeMap<String, String>) -> io::Result<AmazonS3Builder> {
     if let Some(endpoint) = setting(flink, &["endpoint"]) {
         let is_plain = setting(flink, &["ssl.enabled", "connection.ssl.enabled"]) == Some("false");
         let scheme = if is_plain { "http" } else { "https" };
-        let url =
-            if endpoint.contains("://") { endpoint.to_owned() } else { format!("{scheme}://{endpoint}") };
         let is_valid = |url: &Url| matches!(url.scheme(), "http" | "https") && url.username().is_empty();
-        let Some(url) = Url::parse(&url).ok().filter(is_valid) else {
+        let Some(url) = syntax::address::url(endpoint, scheme).filter(is_valid) else {
             return invalid("s3.endpoint is not a URL such as https://s3.example.com:9000");
         };
         builder =

@@ -29,7 +29,7 @@ pub(crate) struct StateDir(Box<dyn Storage>);
 impl StateDir {
     /// Every later call fails soon after `end` is cancelled.
     pub(crate) fn open(installations: &Installations, end: CancellationToken) -> io::Result<Self> {
-        Ok(Self(match installations.state_dir.split_once("://").unwrap_or_default() {
+        Ok(Self(match syntax::address::split_scheme(&installations.state_dir).unwrap_or_default() {
             ("file", path) => Box::new(Directory::open(Path::new(path), end)?),
             ("s3" | "s3a" | "s3p", location) => {
                 let settings = installations.settings().map_err(io::Error::other)?;

@@ -11,9 +11,7 @@ pub(super) struct Address(Url);
 impl Address {
     /// Parses `HOST:PORT` or `http[s]://[USER:PASSWORD@]HOST[:PORT][/PREFIX]`.
     pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
-        let text = text.trim();
-        let whole = if text.contains("://") { text.to_owned() } else { format!("http://{text}") };
-        let url = Url::parse(&whole).ok().filter(|url| url.host_str().is_some());
+        let url = syntax::address::url(text.trim(), "http").filter(|url| url.host_str().is_some());
         // An unencoded delimiter in a password ends the authority early, and the rest would be shown as a path.
         let is_plain =
             |url: &Url| !url.path().contains('@') && url.query().is_none() && url.fragment().is_none();

@@ -151,7 +151,7 @@ fn respelled(system: System, name: &str, value: &str) -> Option<String> {
             value.split(',').map(str::trim).collect::<Vec<_>>().join(" --claim ")
         ));
     }
-    let url_path = value.split_once("://").and_then(|(_, rest)| Some(rest.split_once('/')?.1));
+    let url_path = syntax::address::split_scheme(value).and_then(|(_, rest)| Some(rest.split_once('/')?.1));
     match (system, name) {
         (System::GitHub | System::GitLab, _) if name.starts_with(char::is_uppercase) => {
             Some(format!("{}={value}", name.to_lowercase()))

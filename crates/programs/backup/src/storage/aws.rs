@@ -127,7 +127,9 @@ fn validate(settings: &Settings) -> Result<(), Failure> {
         };
         let expected = match name.as_str() {
             "endpoint" | "endpoint_url" | "endpoint_url_s3"
-                if !(is_word && value.contains("://") && Url::parse(value).is_ok_and(is_url)) =>
+                if !(is_word
+                    && syntax::address::has_scheme(value)
+                    && Url::parse(value).is_ok_and(is_url)) =>
             {
                 "a URL such as https://s3.example.com:9000"
             }

@@ -36,7 +36,9 @@ impl Location {
     pub(crate) fn parse(path: &Path, interrupt: CancellationToken) -> Result<Self, Failure> {
         let text = path.to_string_lossy();
         let is_scheme = |word: &str| !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric());
-        let Some((scheme, rest)) = text.split_once("://").filter(|(scheme, _)| is_scheme(scheme)) else {
+        let Some((scheme, rest)) =
+            syntax::address::split_scheme(&text).filter(|(scheme, _)| is_scheme(scheme))
+        else {
             return Ok(Self { path: path.to_owned(), object: None, interrupt });
         };
         // The URL is not quoted, because it may hold a secret key.

@@ -124,7 +124,7 @@ impl Settings {
         globals.team.iter().try_for_each(|team| records::teams::check_name(team)).map_err(bad_team)?;
         let has_files = globals.tls.is_configured();
         let store_tls = has_files || self.endpoints.iter().any(|endpoint| is_tls(endpoint));
-        let with_scheme = |endpoint: &String| match store_tls && !endpoint.contains("://") {
+        let with_scheme = |endpoint: &String| match store_tls && !syntax::address::has_scheme(endpoint) {
             true => with_tls(endpoint),
             false => endpoint.clone(),
         };
@@ -169,7 +169,7 @@ impl Settings {
             .any(|it| it.is_some());
         let endpoints: Vec<_> =
             context.endpoints.iter().filter_map(|item| store_endpoint(item).ok()).collect();
-        let tls = |endpoint: &str| is_tls(endpoint) || (has_files && !endpoint.contains("://"));
+        let tls = |endpoint: &str| is_tls(endpoint) || (has_files && !syntax::address::has_scheme(endpoint));
         let lists_endpoint = |given: &String| {
             endpoints.iter().any(|own| without_scheme(own) == without_scheme(given) && tls(own) == tls(given))
         };

@@ -64,7 +64,7 @@ impl Probe {
     }
 
     fn split(&self) -> (&str, &str) {
-        let rest = self.url.split_once("://").map_or(self.url.as_str(), |(_, rest)| rest);
+        let rest = syntax::address::without_scheme(&self.url);
         rest.split_once('/').unwrap_or((rest, ""))
     }
 

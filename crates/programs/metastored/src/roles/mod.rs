@@ -77,7 +77,7 @@ impl StoreConfig {
                 };
             }
             let url = address::store_url(endpoint).map_err(|error| invalid(error.to_string()))?;
-            match (endpoint.contains("://"), security.calls_use_tls()) {
+            match (address::has_scheme(endpoint), security.calls_use_tls()) {
                 (false, true) => Ok(format!("https://{url}")),
                 (true, _) if security.is_enabled() && address::strip_https(&url).is_none() => {
                     Err(invalid("security.enable needs https".to_owned()))

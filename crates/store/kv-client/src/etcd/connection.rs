@@ -82,8 +82,7 @@ pub fn endpoint(name: &str, options: &EtcdOptions) -> Result<Endpoint, KvError> 
     if uses_tls(name) {
         return Err(KvError::NotSent(format!("{name} needs TLS; connect with etcd::channel")));
     }
-    let uri = if name.contains("://") { name.to_owned() } else { format!("http://{name}") };
-    let endpoint = Endpoint::from_shared(uri)
+    let endpoint = Endpoint::from_shared(syntax::address::with_scheme(name, "http"))
         .and_then(|endpoint| endpoint.user_agent(etcd_api::USER_AGENT))
         .map_err(|e| KvError::NotSent(format!("{name} is not a valid endpoint: {e}")))?
         .connect_timeout(options.connect_timeout)

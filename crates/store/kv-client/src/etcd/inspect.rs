@@ -11,6 +11,7 @@ use etcd_api::pb::etcdserverpb::maintenance_client::MaintenanceClient;
 use etcd_api::socket_url::{check_responder, preferred_url};
 use futures_util::future::join_all;
 use kv_types::LeaseId;
+use syntax::address::without_scheme;
 use tonic::metadata::BinaryMetadataValue;
 use tonic::{Response, Status};
 
@@ -119,7 +120,7 @@ async fn report(line: Line, timeout: Duration) -> Report {
 
 /// Compares two endpoints without their schemes.
 fn is_same(a: &str, b: &str) -> bool {
-    a.rsplit("://").next() == b.rsplit("://").next()
+    without_scheme(a) == without_scheme(b)
 }
 
 fn member_status(response: Response<pb::StatusResponse>) -> MemberStatus {

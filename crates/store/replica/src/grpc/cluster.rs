@@ -112,7 +112,7 @@ fn peer_addr(urls: &[String], security: &ReplicaSecurity) -> Result<String, Stat
     for url in urls {
         let addr = url.strip_prefix("http://").or_else(|| url.strip_prefix(HTTPS)).ok_or_else(bad)?;
         let (host, port) = addr.rsplit_once(':').ok_or_else(bad)?;
-        if host.is_empty() || host.contains("://") || port.parse::<u16>().is_err() {
+        if host.is_empty() || syntax::address::has_scheme(host) || port.parse::<u16>().is_err() {
             return Err(bad());
         }
         let keeps_scheme = url.starts_with(HTTPS) && !security.peers_use_tls;

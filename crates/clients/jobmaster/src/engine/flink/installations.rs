@@ -118,7 +118,7 @@ fn has_current_plugin(home: &Path) -> bool {
 fn state_url(text: &str) -> Result<String, String> {
     let path = match text.strip_prefix("file:") {
         Some(rest) => rest.strip_prefix("//").unwrap_or(rest),
-        None if text.contains("://") => return Ok(text.trim_end_matches('/').to_owned()),
+        None if syntax::address::has_scheme(text) => return Ok(text.trim_end_matches('/').to_owned()),
         None => text,
     };
     if !path.starts_with('/') {

@@ -129,7 +129,7 @@ impl Draft<'_> {
         let registered = || self.view.readable(&NodeKey { node: node.to_owned() }).ok()??.value.node_address;
         let seen = || self.view.readable(&NodeSeenKey { node: node.to_owned() }).ok()??.value.node_address;
         let address = registered().or_else(seen).unwrap_or_default();
-        match address.rsplit("://").next().and_then(|address| address.rsplit_once(':')) {
+        match syntax::address::without_scheme(&address).rsplit_once(':') {
             Some((host, _port)) => format!("node {node} on {host}"),
             None => format!("node {node}"),
         }

@@ -142,7 +142,7 @@ impl Node {
 
     /// Sets the address and scheme of the REST API from `[http[s]://]HOST:PORT[/PREFIX]`.
     pub fn set_rest_url(&mut self, url: &str) {
-        let (scheme, address) = url.split_once("://").unwrap_or(("http", url));
+        let (scheme, address) = syntax::address::split_scheme(url).unwrap_or(("http", url));
         self.rest_address = Some(address.to_owned());
         self.set_rest_scheme((scheme == "https").then_some(scheme));
     }

@@ -68,7 +68,7 @@ impl FlinkFlags {
 fn state_dir(text: &str) -> Result<String, &'static str> {
     let text =
         text.strip_prefix("file://").or(text.strip_prefix("file:")).unwrap_or(text).trim_end_matches('/');
-    let is_valid = text.starts_with('/') || text.contains("://");
+    let is_valid = text.starts_with('/') || syntax::address::has_scheme(text);
     is_valid.then(|| text.to_owned()).ok_or("expected an absolute path, or a URL such as s3://bucket/flink")
 }
 

@@ -125,7 +125,7 @@ impl Machine {
         }
         let advertised = value(&format!("advertise.{}", config::port_name(kind)));
         Probe {
-            url: format!("https://{}", url.split_once("://").map_or(url, |(_, rest)| rest)),
+            url: format!("https://{}", syntax::address::without_scheme(url)),
             trust: value("tls.ca-file").map(Into::into),
             server_name: advertised.map(|it| it.rsplit_once(':').map_or(it, |(host, _)| host).to_owned()),
         }

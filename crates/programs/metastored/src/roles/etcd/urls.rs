@@ -18,7 +18,7 @@ struct Url<'a> {
 /// Parses `http://HOST:PORT` or `https://HOST:PORT`. The error describes the expected form.
 fn parse(url: &str) -> Result<Url<'_>, &'static str> {
     let expected = "http://HOST:PORT or https://HOST:PORT, separated by commas";
-    let (scheme, rest) = url.trim().split_once("://").ok_or(expected)?;
+    let (scheme, rest) = syntax::address::split_scheme(url.trim()).ok_or(expected)?;
     match scheme {
         "http" | "https" => {}
         "unix" | "unixs" => return Err("http://HOST:PORT; peers cannot use Unix sockets"),

@@ -161,7 +161,7 @@ impl<'a> Entry<'a> {
         match (path.is_file(), is_id) {
             (true, _) => Ok(Some(path)),
             (false, true) => Ok(None),
-            (false, false) if text.contains("://") => {
+            (false, false) if syntax::address::has_scheme(text) => {
                 Err(self.error("expected a local file, found a URL: download the file, and give its path"))
             }
             (false, false) => Err(self.error(format_args!("there is no file {}", path.display()))),
