@@ -33,7 +33,6 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "raft-storage",
             "connections",
             "retry-policy",
-            "tls-kit",
         ],
     ),
     ("etcd-api", &["kv-types"]),
@@ -58,12 +57,15 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "atomic-file",
         ],
     ),
-    ("kv-client", &["cluster-clock", "kv-types", "etcd-api", "connections", "retry-policy", "tls-kit"]),
+    (
+        "kv-client",
+        &["cluster-clock", "kv-types", "etcd-api", "connections", "retry-policy", "tls-kit", "syntax"],
+    ),
     ("records", &["cluster-clock", "kv-types", "kv-client", "reserved-keys", "syntax"]),
-    ("package-files", &["records", "connections", "retry-policy", "tls-kit", "atomic-file"]),
-    ("flink-api", &["connections", "retry-policy", "tls-kit"]),
+    ("package-files", &["connections", "retry-policy", "tls-kit", "atomic-file"]),
+    ("flink-api", &["connections", "tls-kit", "syntax"]),
     ("s3-client", &["syntax"]),
-    ("rest-types", &["cluster-clock", "kv-types", "records", "package-files", "server-runtime"]),
+    ("rest-types", &["cluster-clock", "kv-types", "records", "package-files", "server-runtime", "syntax"]),
     ("server-runtime", &["cluster-clock", "connections", "retry-policy", "tls-kit", "syntax"]),
     (
         "client-runtime",
@@ -225,7 +227,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "syntax",
         ],
     ),
-    ("testkit", &["kv-types", "kv-client", "records", "tls-kit"]),
+    ("testkit", &["tls-kit"]),
     (
         "raft-tests",
         &[
@@ -241,9 +243,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "package-files",
             "jobmaster",
             "server-runtime",
-            "connections",
             "testkit",
-            "tls-kit",
         ],
     ),
     (
@@ -308,9 +308,11 @@ impl<'a> Crate<'a> {
         })
     }
 
-    /// True if it depends on the crate `name`, and its code refers to it.
-    fn uses(&self, name: &str) -> bool {
-        self.dependencies.contains(&name) && self.source.contains(&format!("{}::", name.replace('-', "_")))
+    /// True if it depends on the crate `name`, and its code refers to it. Only the name of a workspace crate's library is known.
+    fn uses(&self, name: &str, crates: &[Crate<'_>]) -> bool {
+        let is_external = crates.iter().all(|found| found.name != name);
+        let path = format!("{}::", name.replace('-', "_"));
+        self.dependencies.contains(&name) && (is_external || self.source.contains(&path))
     }
 }
 
@@ -329,7 +331,7 @@ pub(crate) fn check(files: &[String]) -> anyhow::Result<Vec<String>> {
 /// Reports each allowed pair of a crate and its dependency that no code needs.
 fn unused<'a>(allowed: impl Iterator<Item = (&'a str, &'a str)>, crates: &[Crate<'_>]) -> Vec<String> {
     allowed
-        .filter(|(user, used)| !crates.iter().any(|found| found.name == *user && found.uses(used)))
+        .filter(|(user, used)| !crates.iter().any(|found| found.name == *user && found.uses(used, crates)))
         .map(|(user, used)| {
             format!("{user} does not use {used}: remove it from its Cargo.toml and from {}", file!())
         })
@@ -375,7 +377,11 @@ mod tests {
 
     #[test]
     fn an_allowed_dependency_must_be_declared_and_used() {
-        let crates = [package("a", 0, &["in-use", "idle"], "use in_use::Thing;")];
+        let crates = [
+            package("a", 0, &["in-use", "idle"], "use in_use::Thing;"),
+            package("in-use", 0, &[], ""),
+            package("idle", 0, &[], ""),
+        ];
         let allowed = [("a", "in-use"), ("a", "idle"), ("a", "undeclared"), ("removed", "in-use")];
 
         let found = unused(allowed.into_iter(), &crates);
