@@ -4,22 +4,24 @@
 
 use std::time::Duration;
 
+use jiff::fmt::friendly::SpanParser;
 use jiff::{Span, SpanRelativeTo};
 
 /// Why a text is not a duration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DurationError {
-    /// A number or a unit is missing or malformed, or a number is more than 20,000 years.
-    #[error(
-        "expected a number and a unit (ms, s, m, h, d), such as 500ms, 5s, 1h30m or 7d, below 10,000 years"
-    )]
+    /// A number or a unit is missing or malformed.
+    #[error("expected a number and a unit (ms, s, m, h, d), such as 500ms, 5s, 1h30m or 7d")]
     Syntax,
+    /// The value does not fit in a [`Duration`], or has more than nine decimal places.
+    #[error("the value is too large, or has too many digits")]
+    Overflow,
     /// The value has a fraction that cannot be represented exactly.
     #[error("the fraction is too precise; use a whole number of a smaller unit, down to ms")]
     Precision,
 }
 
-/// Parses `0`, or numbers with the units `d`, `h`, `m`, `s` and `ms` in that order, such as `7d`, `1.5s` or `1h 30m`.
+/// Parses `0`, or a sum of numbers with the units `ms`, `s`, `m`, `h` and `d`, such as `7d`, `1.5s` or `1h 30m`.
 /// Flink's spellings are accepted too, such as `30 min`, `2 Hours` or `PT30M`.
 ///
 /// The result is always a whole number of milliseconds, which is how durations are printed and stored.
@@ -46,17 +48,38 @@ pub fn format(duration: Duration) -> String {
     crate::size::in_largest_unit(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX), &MILLIS)
 }
 
-/// jiff reads the text. It knows units in lower case only.
-fn exact(text: &str) -> Result<Duration, DurationError> {
+/// Parses ISO 8601, or adds up terms. jiff gets them one by one, because it allows neither a fraction of a day nor units
+/// out of order. Schedules store such texts as they were typed, as in `@every 0.5d`.
+fn exact(mut text: &str) -> Result<Duration, DurationError> {
+    if text.starts_with(['P', 'p']) {
+        let value = text.parse().and_then(|span: Span| span.to_duration(SpanRelativeTo::days_are_24_hours()));
+        return value.map(|value| value.unsigned_abs()).or(Err(DurationError::Syntax));
+    }
+    let mut total = Duration::ZERO;
+    loop {
+        let (number, rest) = text.split_at(text.find(char::is_alphabetic).ok_or(DurationError::Syntax)?);
+        let (unit, rest) = rest.split_at(rest.find(|c: char| !c.is_alphabetic()).unwrap_or(rest.len()));
+        total = total.checked_add(term(number.trim(), unit)?).ok_or(DurationError::Overflow)?;
+        if rest.is_empty() {
+            return Ok(total);
+        }
+        text = rest;
+    }
+}
+
+fn term(number: &str, unit: &str) -> Result<Duration, DurationError> {
+    let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
     // `1,000s` may be one second or a thousand, and `1M` a minute or a month.
-    let is_ambiguous = text.contains(',') || text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M");
-    if is_ambiguous && !text.starts_with('P') {
+    if !number.splitn(2, '.').all(is_digits) || unit == "M" {
         return Err(DurationError::Syntax);
     }
-    let span = text.to_ascii_lowercase().parse::<Span>();
-    // This fails for months and years, which have no fixed length, and for a negative value.
-    let value = span.and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours())?.try_into());
-    value.or(Err(DurationError::Syntax))
+    let unit = unit.to_ascii_lowercase();
+    // In jiff, a day has no fixed length.
+    let (unit, factor) = if matches!(&*unit, "d" | "day" | "days") { ("h", 24) } else { (&*unit, 1) };
+    let parse = |number: &str| SpanParser::new().parse_unsigned_duration(format!("{number}{unit}")).ok();
+    // jiff's errors do not tell an unknown unit from a number with too many digits.
+    parse("1").ok_or(DurationError::Syntax)?;
+    parse(number).and_then(|value| value.checked_mul(factor)).ok_or(DurationError::Overflow)
 }
 
 #[cfg(test)]
@@ -77,39 +100,43 @@ mod tests {
             ("2h", 7_200_000),
             ("7d", 604_800_000),
             ("1.5s", 1_500),
-            ("1w", 604_800_000),
+            ("0.5d", 43_200_000),
             ("1h30m", 5_400_000),
             ("1m 30s 5ms", 90_005),
             ("30 min", 1_800_000),
             ("1 Hour 2 SECONDS", 3_602_000),
+            ("30s 1.5m", 120_000),
             ("2000 micros", 2),
             ("PT30M", 1_800_000),
             ("P1DT0.5S", 86_400_500),
+            ("18446744073709551615ms", u64::MAX),
         ] {
             assert_eq!(parse(text), Ok(Duration::from_millis(millis)), "{text:?}");
         }
+        assert_eq!(parse("18446744073709551615s"), Ok(Duration::from_secs(u64::MAX)));
     }
 
     #[test]
     fn malformed_text_is_a_syntax_error() {
         for text in [
-            "", " ", "5", "s", "-1s", "1h30", "1 5s", "1.s", ".5s", "1,5s", "1M", "0.5d", "1,000s", "1s ago",
-            "P1M", "PT", "PT0", "1e3s", "5s!",
+            "", " ", "5", "s", "-1s", "+1s", "1h30", "1 5s", "1.s", ".5s", "1,5s", "1M", "1w", "1,000s",
+            "1s ago", "P1M", "PT", "PT0", "1e3s", "1:30:00", "5s!",
         ] {
             assert_eq!(parse(text), Err(DurationError::Syntax), "{text:?}");
         }
     }
 
     #[test]
-    fn a_huge_value_is_rejected() {
+    fn overflow_is_reported() {
         for text in [
-            "999999999999999999ms",
-            "999999999999s",
-            "9999999d",
-            "18446744073709551615s",
-            "18446744073709551615h",
+            "18446744073709551616ms",
+            "18446744073709551616s",
+            "18446744073709551615m",
+            "0.0000000001s",
+            "99999999999999999999.5d",
+            "18446744073709551615s 1000ms",
         ] {
-            assert_eq!(parse(text), Err(DurationError::Syntax), "{text:?}");
+            assert_eq!(parse(text), Err(DurationError::Overflow), "{text:?}");
         }
     }
 
@@ -147,7 +174,7 @@ mod tests {
     #[test]
     fn every_formatted_value_is_read_back() {
         for unit in [1, 1_000, 60_000, 3_600_000, 86_400_000] {
-            for millis in [0, unit, 90 * unit, 36_500 * 86_400_000 + unit] {
+            for millis in [0, unit, 90 * unit, u64::MAX / unit * unit] {
                 let value = Duration::from_millis(millis);
                 assert_eq!(parse(&format(value)), Ok(value), "{millis}");
             }

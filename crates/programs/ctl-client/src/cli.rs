@@ -207,6 +207,6 @@ mod tests {
     fn durations_have_the_syntax_of_config_values() {
         assert_eq!(duration("7d"), Ok(Duration::from_secs(7 * 86_400)));
         assert_eq!(duration("0"), Ok(Duration::ZERO));
-        assert!(duration("18446744073709551615h").unwrap_err().contains("below 10,000 years"));
+        assert!(duration("18446744073709551615h").unwrap_err().contains("too large"));
     }
 }

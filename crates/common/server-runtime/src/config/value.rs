@@ -74,15 +74,21 @@ impl ConfigValue for ByteSize {
     }
 }
 
+/// Limits a duration to 64 bits of milliseconds, so that it can be shown and added to an `Instant`.
+fn config_duration(text: &str) -> Result<Duration, DurationError> {
+    let value = duration::parse(text)?;
+    u64::try_from(value.as_millis()).map(|_| value).map_err(|_| DurationError::Overflow)
+}
+
 impl ConfigValue for Duration {
     const WANTS: &'static str = "a duration such as 15s (ms, s, m, h, d)";
 
     fn from_text(text: &str) -> Option<Self> {
-        duration::parse(text).ok()
+        config_duration(text).ok()
     }
 
     fn why_invalid(text: &str) -> Option<String> {
-        duration::parse(text)
+        config_duration(text)
             .err()
             .filter(|error| *error != DurationError::Syntax)
             .map(|error| error.to_string())
@@ -267,6 +273,7 @@ mod tests {
     #[test]
     fn a_duration_out_of_range_is_explained() {
         assert_eq!(Duration::from_text("18446744073709551615s"), None);
+        assert!(Duration::why_invalid("18446744073709551615s").unwrap().contains("too large"));
         assert!(Option::<Duration>::why_invalid("0.5ms").unwrap().contains("too precise"));
         assert_eq!(Duration::why_invalid("soon"), None);
     }

@@ -231,6 +231,9 @@ mod tests {
             ("30 2 * * *", "UTC", "2027-03-13", "03-13T02:30 03-14T02:30 03-15T02:30"),
             // An hourly schedule follows real time.
             ("30 * * * *", "Europe/Berlin", "2027-10-31T00:00:00Z", "10-31T00:30 10-31T01:30 10-31T02:30"),
+            // A stored schedule has the interval as it was typed.
+            ("@every 30m 1h", "UTC", "2027-10-31T00:00:00Z", "10-31T01:30 10-31T03:00 10-31T04:30"),
+            ("@every 0.5d", "UTC", "2027-10-31T00:00:00Z", "10-31T12:00 11-01T00:00 11-01T12:00"),
             ("@every 90m", "Europe/Berlin", "2027-10-31T00:00:00Z", "10-31T01:30 10-31T03:00 10-31T04:30"),
         ] {
             assert_eq!(due(cron, zone, from, 3), expected, "{cron} in {zone}");
