@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{self, Read as _};
 
+use encoding_rs::{Encoding, UTF_8};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 
@@ -78,6 +79,11 @@ pub(crate) fn key_section(bytes: &[u8]) -> Result<Option<Vec<u8>>, String> {
 /// Tells DER from PEM. Fails if the file is neither DER nor text, so that none of its sections is skipped unnoticed.
 fn is_der(bytes: &[u8], text: &str) -> Result<bool, String> {
     let is_der = !text.contains("-----BEGIN") && bytes.first() == Some(&DER_SEQUENCE);
+    // UTF-8 that was appended to UTF-16 decodes as other characters, which would hide its sections.
+    let is_utf16 = Encoding::for_bom(bytes).is_some_and(|(encoding, _)| encoding != UTF_8);
+    if is_utf16 && String::from_utf8_lossy(bytes).contains("-----BEGIN") {
+        return Err("the file starts in UTF-16 and continues in UTF-8; save it as PEM in UTF-8".to_owned());
+    }
     if !is_der && text.contains('\0') { Err(NOT_TEXT.to_owned()) } else { Ok(is_der) }
 }
 
@@ -89,7 +95,7 @@ fn is_header(line: &str) -> bool {
 /// Decodes PEM, and removes the indentation and joined boundaries that editors and `cat` leave. Only the sections are read,
 /// so the text around them may be invalid UTF-8.
 fn normalize(bytes: &[u8]) -> String {
-    let (text, ..) = encoding_rs::UTF_8.decode(bytes);
+    let (text, ..) = UTF_8.decode(bytes);
     let separated = text.replace("-----BEGIN", "\n-----BEGIN");
     let lines = separated.split(['\r', '\n']).map(str::trim).filter(|line| !line.is_empty());
     lines.flat_map(|line| [line, "\n"]).collect()

@@ -57,6 +57,10 @@ fn the_error_for_a_bad_file_is_one_line_that_names_the_file_and_the_cause() {
     };
     // The label is that of an encrypted key, and the content is no readable key.
     let encrypted = file("encrypted", &read(&good.cert).replace("CERTIFICATE", "ENCRYPTED PRIVATE KEY"));
+    let mixed = good.cert.with_file_name("mixed");
+    let utf16 = format!("\u{FEFF}{}", read(&good.cert));
+    let utf16: Vec<u8> = utf16.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    fs::write(&mixed, [utf16, read(&second.cert).into()].concat()).unwrap();
     // Most expected texts start with the end of the quoted file path.
     for (cert, key, expected) in [
         (&good.cert, &second.key, "b.key\": the key does not match"),
@@ -66,6 +70,7 @@ fn the_error_for_a_bad_file_is_one_line_that_names_the_file_and_the_cause() {
         (&good.cert, &encrypted, "encrypted\": the key is encrypted"),
         (&file("cut", &read(&good.cert)[..200]), &good.key, "cut\": a PEM section is truncated"),
         (&file("wide", "-\0-\0"), &good.key, "wide\": the file has a NUL character"),
+        (&mixed, &good.key, "mixed\": the file starts in UTF-16 and continues in UTF-8"),
         (&file("empty", ""), &good.key, "empty\": the file contains no certificate"),
         (&good.cert.with_file_name("missing"), &good.key, "missing\": cannot read"),
         (&"/dev/zero".into(), &good.key, "exceeds 8 MiB"),
