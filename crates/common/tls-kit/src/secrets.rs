@@ -73,7 +73,7 @@ impl KeyRing {
     /// Replaces the key file atomically and durably. Only its owner can read it, and an existing file keeps its owner.
     pub fn save(&self, path: &Path) -> io::Result<()> {
         let path = path.canonicalize().or_else(|_| std::path::absolute(path))?;
-        atomic_file::replace(&path, 0o600, |file| {
+        atomic_file::replace_as_sole_writer(&path, 0o600, |file| {
             if let Ok(old) = path.metadata() {
                 fchown(&*file, Some(old.uid()), None)?;
             }

@@ -68,5 +68,5 @@ fn must_generate(tls: &TlsOptions) -> bool {
 }
 
 fn replace(path: &Path, text: &str, mode: u32) -> io::Result<()> {
-    atomic_file::replace(path, mode, |file| file.write_all(text.as_bytes()))
+    atomic_file::replace_as_sole_writer(path, mode, |file| file.write_all(text.as_bytes()))
 }

@@ -142,7 +142,7 @@ fn training_arguments(command: &Command, helper: &FlinkHelper) -> Result<Vec<Str
 
 /// Copies the archive to a file that no job can write.
 fn publish(from: &Path, to: &Path) -> io::Result<()> {
-    atomic_file::replace(to, 0o600, |file| {
+    atomic_file::replace_as_sole_writer(to, 0o600, |file| {
         io::copy(&mut File::open(from)?, file)?;
         file.set_permissions(Permissions::from_mode(0o644))
     })
