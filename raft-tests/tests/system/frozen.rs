@@ -110,7 +110,8 @@ async fn plan_finish(kv: &EtcdKv, job: &JobId) -> (Revision, Revision, Plan<JobS
 }
 
 fn successful_exit() -> Ending {
-    let exit = Exit { code: Some(0), signal: None, class: None, text: String::new() };
+    let exit =
+        Exit { code: Some(0), signal: None, class: None, text: String::new(), extra: Default::default() };
     Ending { state: JobState::Finished, exit, created: true, retention: 0, now_ms: 0 }
 }
 

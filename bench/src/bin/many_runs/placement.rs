@@ -96,7 +96,7 @@ impl Simulation {
         let mut node: Node = from_value(json!({ "roles": ["jobmaster"], "slots": SLOTS, "boot": "1" }))?;
         let mut offer = Offer::default();
         (offer.memory_bytes, offer.cpu_millis) = (16 << 30, 8_000);
-        node.set_offer(&offer);
+        node.offer = offer;
         self.apply(TxnBuilder::new().put(&NodeKey { node: format!("node-{number}") }, &node))
     }
 
@@ -126,7 +126,7 @@ impl Simulation {
             }
             for planned in scheduled.steps {
                 self.apply(planned.step.writes)?;
-                if let Driven::Placed(NodeRef { node, incarnation }) = planned.step.driven {
+                if let Driven::Placed(NodeRef { node, incarnation, .. }) = planned.step.driven {
                     let owner: JobOwner =
                         from_value(json!({ "node": node, "incarnation": incarnation, "slots": 1 }))?;
                     self.apply(TxnBuilder::new().put(&JobOwnerKey::new(&planned.id), &owner))?;

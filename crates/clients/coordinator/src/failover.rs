@@ -28,7 +28,7 @@ pub(crate) async fn take_over(
     session: &ActiveSession,
     package: &PackageRef,
 ) -> Result<(), EnsureError> {
-    let PackageRef { id, op } = package;
+    let PackageRef { id, op, .. } = package;
     let scope = Scope::version(id);
     let epoch =
         session.commit(&*node.kv, &scope, |view| packages::take_over(view, id, op, &session.me)).await?;
@@ -87,7 +87,7 @@ async fn try_resume(new: &Operation, request: &Reserve) -> Result<Option<Resumed
     let Some(found) = stalled(&view, package_id)? else { return Ok(None) };
     request.actor.check(&view, &PackageKey::new(package_id))?;
     let (op, lost) = (&found.op, &found.coordinator.node);
-    let package = PackageRef { id: package_id.clone(), op: op.clone() };
+    let package = PackageRef::new(package_id.clone(), op.clone());
     // Created before the write: the package agent rolls back this node's operations that are not running.
     let mut operation = Operation::taken_over(node.clone(), &package, found.epoch, new.timeout)
         .with_request(found.request.clone());

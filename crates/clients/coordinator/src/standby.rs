@@ -43,7 +43,7 @@ pub(crate) async fn follow_upload(
     session: &ActiveSession,
     package: &PackageRef,
 ) -> Result<(), EnsureError> {
-    let PackageRef { id: package_id, op } = package;
+    let PackageRef { id: package_id, op, .. } = package;
     let _lock = node.copy_locks.of(op).lock_owned().await;
     let view = session.load(&*node.kv, Scope::operation(package_id)).await?;
     let found = view.get(&PackageKey::new(package_id))?.filter(|found| found.op == *op);

@@ -48,5 +48,5 @@ pub async fn enforce(State(gate): State<AccountGate>, request: Request, next: Ne
 async fn registered(kv: &dyn Kv) -> Result<Vec<u32>, String> {
     let view = View::load(kv, Scope::nodes()).await.map_err(|error| error.to_string())?;
     let nodes = view.all::<NodeKey>().map_err(|rejection| rejection.text)?;
-    Ok(nodes.iter().flat_map(|(_, node)| node.value.accounts()).collect())
+    Ok(nodes.iter().flat_map(|(_, node)| node.value.accounts.clone()).collect())
 }

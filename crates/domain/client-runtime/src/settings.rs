@@ -17,7 +17,7 @@ use tokio::sync::watch;
 /// Returns the values of a config that belong in the registration.
 pub fn published(config: &impl Config) -> Settings {
     let own = config.cluster_wide();
-    Settings { values: own.values, caution: own.caution }
+    Settings { values: own.values, caution: own.caution, extra: Default::default() }
 }
 
 /// Follows the most cautious values in the cluster. Clones share their state.
@@ -50,7 +50,7 @@ impl CautiousSettings {
         let (seen, in_effect) = &mut *self.0.last.lock();
         if !seen.update(&view).is_empty() {
             in_effect.clone_from(&self.0.own);
-            seen.iter().for_each(|(_, process)| in_effect.raise_to(&process.settings()));
+            seen.iter().for_each(|(_, process)| in_effect.raise_to(&process.settings));
         }
         let raised = in_effect.values.get(key).filter(|value| self.0.own.values.get(key) != Some(value));
         Ok(raised.and_then(|value| T::from_text(value)).unwrap_or(own))

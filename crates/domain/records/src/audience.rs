@@ -15,7 +15,7 @@ use crate::keys::{
     ScheduleKey,
 };
 use crate::kinds::{KINDS, Visibility};
-use crate::record::fields::{OWNED_BY, Owned, TEAM_PREFIX};
+use crate::record::owned::{OWNED_BY, Owned, TEAM_PREFIX};
 use crate::record::{Manifest, Pin, Req};
 use crate::view::View;
 

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use kv_client::{Extra, Record as _, Snapshot, TypedKey as _};
+use kv_client::{Record as _, Snapshot, TypedKey as _};
 use kv_types::{KeyRange, KeyValue, LeaseId, Revision};
 use reserved_keys::{Exposure, KINDS, prefixes};
 use serde::{Deserialize, Serialize};
@@ -14,7 +14,7 @@ use utoipa::ToSchema;
 
 use crate::keys::{JobKey, RunKey, RunTokenKey};
 use crate::live::{self, Totals};
-use crate::record::fields::{CREATED_BY, OWNED_BY};
+use crate::record::owned::{CREATED_BY, OWNED_BY};
 use crate::record::{Job, Run, RunToken};
 use crate::rejection::{Class, Rejection};
 use crate::view::{Scope, View};
@@ -22,7 +22,7 @@ use crate::view::{Scope, View};
 /// The most keys and prefixes in one selection.
 const MAX_SELECTED: usize = 16;
 
-/// The field that marks an exported record whose inputs are withheld.
+/// The stored name of [`Job::inputs_withheld`], which runs and tokens have too.
 const WITHHELD: &str = "inputs_withheld";
 
 /// The fields of a job's `spec` that every reader gets. Arguments, configuration and the savepoint path are not.
@@ -163,11 +163,6 @@ impl LiveExport {
         let scope = live::scope(extra).and_all::<JobKey>().and_all::<RunKey>();
         (self.records.into_view(&scope), self.totals)
     }
-}
-
-/// True for the `extra` of a run, a run's token or a job that was exported without its inputs.
-pub fn are_inputs_withheld(extra: &Extra) -> bool {
-    extra.contains_key(WITHHELD)
 }
 
 /// Returns a record as its reader gets it. An unreadable record stays unreadable.

@@ -56,7 +56,7 @@ pub fn may_have_started(job: &Job) -> bool {
 /// True for the application of a deployment. Its JobManager would recover the job from the snapshot's checkpoint, so the
 /// job ends, and the deployment starts another.
 pub fn is_replaced(job: &Job) -> bool {
-    job.is_application() && job.membership().is_some()
+    job.is_application() && job.membership.is_some()
 }
 
 /// Ends a job that was active when the snapshot was taken, because its outcome is unknown. A job that a node may still

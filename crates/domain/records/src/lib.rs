@@ -21,7 +21,7 @@
 //! | what a job needs | `packages`, `nodes`, `quotas`, `secrets`, `tokens`, `users`, `launch`, `history`, `index`, `ownership`, `audience` |
 //! | reading and planning | `reader`, `plan`, `parsed`, `view`, `scan` |
 //! | stored forms | `keys`, `record`, with a folder for each subsystem |
-//! | values | `names`, `rejection`, `time`, `rank`, `version` |
+//! | values | `names`, `stored`, `rejection`, `time`, `rank`, `version` |
 
 pub mod applications;
 pub mod audience;
@@ -64,6 +64,7 @@ pub mod scaling;
 mod scan;
 pub mod schedules;
 pub mod secrets;
+pub mod stored;
 pub mod teams;
 #[cfg(feature = "testing")]
 pub mod testing;

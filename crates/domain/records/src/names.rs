@@ -6,6 +6,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use crate::rejection::Rejection;
+use crate::stored::UnknownFields;
 
 /// The maximum length of a package or node name, in bytes.
 pub const MAX_NAME: usize = 128;
@@ -23,6 +24,9 @@ pub struct PackageId {
     pub name: String,
     /// The package version.
     pub version: String,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub extra: UnknownFields,
 }
 
 impl PackageId {
@@ -30,7 +34,7 @@ impl PackageId {
     pub fn new(name: &str, version: &str) -> Result<Self, Rejection> {
         check_name(name)?;
         check_version(version)?;
-        Ok(Self { name: name.into(), version: version.into() })
+        Ok(Self { name: name.into(), version: version.into(), extra: UnknownFields::NONE })
     }
 }
 

@@ -1,13 +1,13 @@
 //! Records which user created a run, a job, a JAR, a package, a secret, a deployment or a schedule, and which team owns
 //! it, and checks who may change it.
 //!
-//! The creator and the team are fields in the record's `extra`, which every release preserves. A planner that changes a record
-//! compares its revision, so a check against the planner's own view holds when the transaction commits.
+//! The creator and the team are the record's [`Ownership`]. A planner that changes a record compares its revision, so a
+//! check against the planner's own view holds when the transaction commits.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kv_client::{Extra, TypedKey};
+use kv_client::TypedKey;
 
 use crate::audience::Audience;
 use crate::keys::{
@@ -16,8 +16,7 @@ use crate::keys::{
 };
 use crate::names::{JobId, PackageId, TriggerId};
 use crate::record::UserRole;
-use crate::record::fields::{CREATED_BY, OWNED_BY};
-pub use crate::record::fields::{Owned, TEAM_PREFIX, Transferable};
+pub use crate::record::owned::{Owned, Ownership, TEAM_PREFIX, Transferable};
 use crate::rejection::Rejection;
 use crate::view::{Scope, View};
 
@@ -65,14 +64,6 @@ pub fn describe_owner(owner: &str) -> String {
         return format!("the deleted team {team}");
     }
     owner.strip_prefix(TEAM_PREFIX).map_or_else(|| format!("user {owner}"), |team| format!("team {team}"))
-}
-
-/// Returns `extra` with the creator and the team of `source`, for a record that replaces `source`.
-pub(crate) fn inherit(source: &impl Owned, mut extra: Extra) -> Extra {
-    extra.extend(source.created_by().map(|name| (CREATED_BY.to_owned(), name.into())));
-    let owner = source.owned_by().filter(|owner| Some(*owner) != source.created_by());
-    extra.extend(owner.map(|owner| (OWNED_BY.to_owned(), owner.into())));
-    extra
 }
 
 /// The records that can name a job's creator.
@@ -188,10 +179,9 @@ impl Actor {
         self.is_restricted
     }
 
-    /// Returns the `extra` of a record that this actor creates.
-    pub fn stamp(&self) -> Extra {
-        let fields = [(CREATED_BY, self.name()), (OWNED_BY, self.team.as_deref())];
-        fields.into_iter().filter_map(|(field, value)| Some((field.to_owned(), value?.into()))).collect()
+    /// Returns the creator and the team of a record that this actor creates.
+    pub fn stamp(&self) -> Ownership {
+        Ownership { created_by: self.name.clone(), owned_by: self.team.clone() }
     }
 
     /// Fails with [`crate::Class::WrongState`] if the record exists and the actor may not change it. Scope: the key.

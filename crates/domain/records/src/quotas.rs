@@ -54,11 +54,14 @@ pub fn set(view: &View, user: &str, caps: Caps) -> Result<Plan<()>, Rejection> {
     }
     let key = QuotaKey { user: user.into() };
     let stored = if view.is_damaged(&key)? { None } else { view.get(&key)? };
-    if stored.as_ref().is_some_and(|stored| stored.caps == caps) {
+    if stored.as_ref().is_some_and(|stored| *stored.caps == caps) {
         return Ok(Plan::already(()));
     }
     let extra = stored.map(|stored| stored.value.extra).unwrap_or_default();
-    Ok(TxnBuilder::new().if_unchanged_since(view, &key).put(&key, &Quota { caps, extra }).returning(()))
+    Ok(TxnBuilder::new()
+        .if_unchanged_since(view, &key)
+        .put(&key, &Quota { caps: caps.into(), extra })
+        .returning(()))
 }
 
 /// Deletes a user's quota, if there is one. Scope: [`scope`].

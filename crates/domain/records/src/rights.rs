@@ -202,7 +202,7 @@ pub fn warnings(view: &View) -> Result<Vec<String>, Rejection> {
     let mut add = |place: &str, mistake: Option<String>| {
         warnings.extend(mistake.map(|text| format!("{place}: {text}")))
     };
-    let provider = view.readable(&provider_key())?.map(|stored| stored.value.settings);
+    let provider = view.readable(&provider_key())?.map(|stored| stored.value.settings.known);
     add("the roles of sso connect", provider.as_ref().and_then(provider_mistake));
     for (key, rule) in view.all::<LoginRuleKey>()? {
         add(&format!("the rule of pipeline {}", key.user), rule_mistake(&rule.settings));

@@ -181,6 +181,9 @@ pub fn create(view: &View, request: &NewToken) -> Result<Plan<()>, Rejection> {
         created_at_ms: request.now_ms,
         created_by: request.created_by.clone(),
         expires_at_ms: request.expires_at_ms,
+        is_session: false,
+        attested: None,
+        token_id: None,
         extra: Default::default(),
     };
     let txn = users::check_no_person(view, name, Credential::Token)?;
@@ -199,10 +202,10 @@ pub fn revoke(view: &View, name: &str, id: Option<&str>) -> Result<Plan<Vec<Stri
     let txn = tokens.iter().fold(txn, |txn, (key, token)| txn.if_unchanged(key, token).delete(key));
     let mut sessions = view.all::<SessionKey>()?;
     sessions.retain(|(key, session)| {
-        session.name == name && id.is_none_or(|id| id == key.id || session.token_id().as_deref() == Some(id))
+        session.name == name && id.is_none_or(|id| id == key.id || session.token_id.as_deref() == Some(id))
     });
     let (logins, sessions): (Vec<_>, Vec<_>) =
-        sessions.into_iter().partition(|(_, session)| session.token_id().is_some());
+        sessions.into_iter().partition(|(_, session)| session.token_id.is_some());
     let mut txn = sessions.iter().fold(txn, |txn, (key, session)| txn.if_unchanged(key, session).delete(key));
     // A login with a token ends with that token, so deleting it only frees space. The token's holder controls how many there
     // are and when they end, so they must neither overfill the transaction nor be among its preconditions.

@@ -120,7 +120,7 @@ impl Checked {
         rows: Vec<FileRow>,
         repair: Option<Vec<RepairRow>>,
     ) -> Self {
-        let (PackageId { name, version }, Package { op, manifest: digest, files, bytes, .. }) =
+        let (PackageId { name, version, .. }, Package { op, manifest: digest, files, bytes, .. }) =
             (package, found);
         let clean = !rows.is_empty() && rows.iter().all(FileRow::is_ok);
         Self { name, version, op, digest, files, bytes, clean, rows, repair }
@@ -167,7 +167,7 @@ pub struct Pulled {
 impl Pulled {
     /// Reports that `node` holds the package whose record is `found`.
     pub fn new(package: PackageId, found: Package, node: &str) -> Self {
-        let (PackageId { name, version }, Package { op, files, bytes, .. }) = (package, found);
+        let (PackageId { name, version, .. }, Package { op, files, bytes, .. }) = (package, found);
         Self { name, version, op, node: node.to_owned(), status: "PRESENT".to_owned(), bytes, files }
     }
 }

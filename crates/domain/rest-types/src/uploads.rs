@@ -55,7 +55,7 @@ pub struct Begun {
 impl Begun {
     /// Creates the response.
     pub fn new(
-        PackageId { name, version }: PackageId,
+        PackageId { name, version, .. }: PackageId,
         digest: Digest,
         coordinator: &str,
         upload: Missing,

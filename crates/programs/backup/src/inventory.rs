@@ -92,7 +92,7 @@ pub(crate) async fn manifest(
 
 /// Converts a manifest record to the form that nodes store. Returns `None` if it is invalid.
 fn convert(stored: &record::Manifest) -> Option<Manifest> {
-    let (mut files, mut modes) = (Vec::new(), Modes::new([], stored.directories()));
+    let (mut files, mut modes) = (Vec::new(), Modes::new([], stored.directories.clone()));
     for file in &stored.files {
         files.push(FileEntry { path: file.path.clone(), size: file.size, blake3: file.hash.parse().ok()? });
         modes.executables.extend(file.executable.then(|| file.path.clone()));

@@ -8,6 +8,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use thiserror::Error;
 
+/// The number of fields among which the cause of a damaged record is searched. Each costs one decoding.
+const MAX_FIELDS_SEARCHED: usize = 64;
+
 /// The fields of a record that this binary does not know. They are preserved when the record is rewritten.
 pub type Extra = serde_json::Map<String, serde_json::Value>;
 
@@ -15,11 +18,6 @@ pub type Extra = serde_json::Map<String, serde_json::Value>;
 pub trait Record: Serialize + DeserializeOwned + Clone + Send + Sync + 'static {
     /// The version written, and the newest that can be read.
     const VERSION: u32 = 1;
-
-    /// Checks the known fields that are stored in `extra`. [`from_bytes`] rejects a record that fails the check.
-    fn check_fields(&self) -> Result<(), RecordError> {
-        Ok(())
-    }
 }
 
 /// Why a value could not be read.
@@ -71,12 +69,26 @@ pub fn from_bytes<T: Record>(bytes: &[u8]) -> Result<T, RecordError> {
 fn decode<T: Record>(bytes: &[u8]) -> Result<T, RecordError> {
     // A record as `to_bytes` writes it is parsed in one pass. Other forms, and errors, take the general way.
     let direct = without_leading_version(bytes, T::VERSION).and_then(|text| serde_json::from_str(&text).ok());
-    let record: T = match direct {
-        Some(record) => record,
-        None => serde_json::from_str(&without_version(bytes, T::VERSION)?)
-            .map_err(|error| without_position(&error))?,
+    if let Some(record) = direct {
+        return Ok(record);
+    }
+    let fields = without_version(bytes, T::VERSION)?;
+    let parse = |fields: &Extra| {
+        let text = serde_json::to_string(fields).expect("a JSON object always serializes");
+        serde_json::from_str::<T>(&text).map_err(|error| without_position(&error))
     };
-    record.check_fields().map(|()| record)
+    parse(&fields).map_err(|error| malformed(error, &fields, &|fields| parse(fields).err()))
+}
+
+/// serde does not name the field that has a wrong type. For an optional field, removing it removes the error.
+fn malformed(error: String, fields: &Extra, error_of: &dyn Fn(&Extra) -> Option<String>) -> RecordError {
+    let is_cause = |name: &&String| {
+        let mut others = fields.clone();
+        others.remove(*name);
+        error_of(&others).is_none_or(|other| other != error && !other.starts_with("missing field"))
+    };
+    let cause = fields.keys().take(MAX_FIELDS_SEARCHED).find(is_cause);
+    RecordError::Malformed(cause.map(|name| format!("field `{name}`: {error}")).unwrap_or(error))
 }
 
 /// Removes the version from a record that starts with a supported one, and has no second.
@@ -88,20 +100,20 @@ fn without_leading_version(bytes: &[u8], supported: u32) -> Option<String> {
 }
 
 /// Checks the version of a record in any form, and removes it.
-fn without_version(bytes: &[u8], supported: u32) -> Result<String, RecordError> {
+fn without_version(bytes: &[u8], supported: u32) -> Result<Extra, RecordError> {
     let mut fields: Extra =
         serde_json::from_slice(bytes).map_err(|error| RecordError::Malformed(error.to_string()))?;
     match fields.remove("v").and_then(|v| v.as_u64()).and_then(|v| u32::try_from(v).ok()) {
         Some(found) if found > supported => Err(RecordError::Newer { found, supported }),
-        Some(_) => Ok(serde_json::Value::Object(fields).to_string()),
+        Some(_) => Ok(fields),
         None => Err(RecordError::Malformed("the version field \"v\" is missing".into())),
     }
 }
 
 /// The error's position is not one in the stored text.
-fn without_position(error: &serde_json::Error) -> RecordError {
+fn without_position(error: &serde_json::Error) -> String {
     let position = format!(" at line {} column {}", error.line(), error.column());
-    RecordError::Malformed(error.to_string().trim_end_matches(&position).to_owned())
+    error.to_string().trim_end_matches(&position).to_owned()
 }
 
 #[cfg(test)]

@@ -170,7 +170,7 @@ impl Crash<'_> {
             RemovePinned => {
                 let op = self.package_op_id().await?.context("the package does not exist")?;
                 // No node has 1,000 slots, so the job stays pending and keeps the package pinned.
-                let mut spec = requests::spec(&PackageRef { id: app.clone(), op }, "finish", &[]);
+                let mut spec = requests::spec(&PackageRef::new(app.clone(), op), "finish", &[]);
                 spec.parallelism = 1000;
                 let job =
                     requests::admit(kv, &self.world.dispatcher, self.world.dispatcher_lease, &spec).await?;

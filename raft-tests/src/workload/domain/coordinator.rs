@@ -58,8 +58,14 @@ pub(crate) enum ContentKnown {
 
 pub(crate) fn manifest(content: &str) -> (String, Manifest) {
     let hash = content.to_owned();
-    let file = ManifestFile { path: "app.jar".into(), size: JAR_BYTES, hash, executable: false };
-    (format!("digest-{content}"), Manifest { files: vec![file], holders: vec![], extra: Default::default() })
+    let file = ManifestFile {
+        path: "app.jar".into(),
+        size: JAR_BYTES,
+        hash,
+        executable: false,
+        extra: Default::default(),
+    };
+    (format!("digest-{content}"), Manifest { files: vec![file], holders: vec![], ..Default::default() })
 }
 
 pub(crate) async fn create(session: &Session, truth: &Truth, mut rng: WorkloadRng, create: CreateRequest) {
@@ -89,7 +95,7 @@ pub(crate) async fn create(session: &Session, truth: &Truth, mut rng: WorkloadRn
     let reserved =
         session.execute("package reserved", &scope, |view| packages::reserve_package(view, &intent)).await;
     let Ok(Reserved::Started { .. }) = reserved else { return };
-    let package = PackageRef { id: create.package.clone(), op: create.op.clone() };
+    let package = PackageRef::new(create.package.clone(), create.op.clone());
     truth.write_files(&session.me.node, &package, &digest); // Writes to this node's simulated disk.
     session.crash_one_in(&mut rng, 5).await;
     if create.content_known != ContentKnown::AtReservation {
@@ -110,7 +116,7 @@ pub(crate) async fn drive_create(
     package: &PackageRef,
     epoch: u64,
 ) {
-    let PackageRef { id: package_id, op } = package;
+    let PackageRef { id: package_id, op, .. } = package;
     let deadline = Instant::now() + CREATE_TIMEOUT;
     loop {
         let view = session.load(package_scope(session, package).await).await;

@@ -42,7 +42,7 @@ const RNG_SALT: u64 = 0xd15_9a7c;
 const STRATEGIES: [RestartStrategy; 4] = [
     RestartStrategy::None,
     RestartStrategy::OnContainerLoss,
-    RestartStrategy::FixedDelay { attempts: 1, delay_ms: 300 },
+    RestartStrategy::fixed_delay(1, 300),
     RestartStrategy::ExponentialDelay(Backoff {
         initial_ms: 100,
         max_ms: 800,
@@ -50,6 +50,7 @@ const STRATEGIES: [RestartStrategy; 4] = [
         reset_ms: 1_500,
         jitter_permille: 100,
         attempts: Some(2),
+        extra: records::stored::UnknownFields::NONE,
     }),
 ];
 
@@ -109,7 +110,7 @@ impl Dispatcher {
         });
         for (job, record) in ownerless {
             let placed = record.placed.as_ref();
-            let placed_on = placed.map(|on| NodeRef { node: on.node.clone(), incarnation: on.incarnation });
+            let placed_on = placed.map(|on| NodeRef::new(on.node.clone(), on.incarnation));
             let (_, since) = *first_seen.entry(job.clone()).or_insert((record.mod_revision, Instant::now()));
             let give_up_on = placed_on.filter(|_| since.elapsed() > CLAIM_TIMEOUT);
             let waited_ms = since.elapsed().as_millis() as u64;
@@ -191,7 +192,7 @@ async fn try_post(session: &Session, rng: &mut WorkloadRng, request: &Post) -> R
         Ok(program) => program,
         Err(rejection) => return from_rejection(rejection),
     };
-    let restart = STRATEGIES[rng.below(STRATEGIES.len())];
+    let restart = STRATEGIES[rng.below(STRATEGIES.len())].clone();
     let spec = JobSpec {
         engine: Default::default(),
         name: "app".into(),
@@ -207,6 +208,7 @@ async fn try_post(session: &Session, rng: &mut WorkloadRng, request: &Post) -> R
         configuration: Default::default(),
         restart,
         on_lost_store: if rng.one_in(2) { OnLostStore::Keep } else { OnLostStore::Kill },
+        extra: Default::default(),
     };
     let job = JobId::from_random(rng.bits());
     let admit = Admission::new(submission, job, spec, session.me.clone(), session.lease);

@@ -256,7 +256,7 @@ impl Node {
         if !is_target || is_present || record.manifest.is_none() || record.uploading {
             return;
         }
-        let package = PackageRef { id: package_id.clone(), op: record.op.clone() };
+        let package = PackageRef::new(package_id.clone(), record.op.clone());
         let report = self.copy_report(package_id, &record.op);
         if self.truth.disk_digest(&me.node, &package).is_none() {
             let fetching = packages::fetching(view, &report, 0); // 0 bytes so far.
@@ -288,7 +288,7 @@ impl Node {
         package_id: &PackageId,
         record: &Stored<Package>,
     ) {
-        let package = PackageRef { id: package_id.clone(), op: record.op.clone() };
+        let package = PackageRef::new(package_id.clone(), record.op.clone());
         if record.state != PackageState::Creating || record.coordinator == self.session.me || rng.one_in(4) {
             return;
         }
@@ -323,7 +323,7 @@ impl Node {
         package_id: &PackageId,
         record: &Stored<Package>,
     ) {
-        let package = PackageRef { id: package_id.clone(), op: record.op.clone() };
+        let package = PackageRef::new(package_id.clone(), record.op.clone());
         let forced = record.state == PackageState::Purging;
         let job_count = self.jobs_using(&package, forced);
         let report = self.copy_report(package_id, &record.op);

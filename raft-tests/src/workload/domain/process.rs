@@ -136,7 +136,7 @@ impl Process {
             flink: None,
             flink_home: None,
             stopping: false,
-            extra: Default::default(),
+            ..Default::default()
         }
     }
 }

@@ -42,8 +42,8 @@ pub(crate) async fn register(session: &Session, truth: &Truth, mut rng: Workload
         session.execute("register reserved", &scope, |view| packages::reserve_package(view, &intent)).await;
     let Ok(Reserved::Started { .. }) = reserved else { return };
     session.crash_one_in(&mut rng, 5).await;
-    let package = PackageRef { id: create.package, op: create.op };
-    let PackageRef { id: package_id, op } = &package;
+    let package = PackageRef::new(create.package, create.op);
+    let PackageRef { id: package_id, op, .. } = &package;
     let Some(inspections) = await_inspections(session, &package).await else { return };
     let Some(digest) = agreed_digest(&inspections) else {
         let plan = |view: &View| {
@@ -115,7 +115,7 @@ pub(crate) async fn run_target(
             session.commit("register inspected", view, plan).await;
         }
         (Some(_), Some(announced)) if *announced == digest => {
-            let package = PackageRef { id: package_id.clone(), op: stored.op.clone() };
+            let package = PackageRef::new(package_id.clone(), stored.op.clone());
             truth.write_files(node, &package, &digest); // The files must be on disk before the record.
             let plan = packages::adopted(view, &report, &digest, JAR_BYTES);
             session.commit("register adopted", view, plan).await;

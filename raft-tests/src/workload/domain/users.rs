@@ -32,7 +32,7 @@ fn package_id(index: usize) -> PackageId {
 
 /// A session for committing transactions. Its incarnation and lease are 0, because a user does not register as a node.
 fn user_session(client: &Client) -> Session {
-    Session::new(client, NodeRef { node: "user".into(), incarnation: 0 }, 0)
+    Session::new(client, NodeRef::new("user".into(), 0), 0)
 }
 
 /// Sends random requests about runs, jobs and *drains*, which move the jobs off a node.
@@ -301,7 +301,7 @@ pub(crate) async fn inspect(mut client: Client, truth: Truth, pause: Duration) {
                 .collect();
             let Ok(after) = View::load(&*client.kv, Scope::packages()).await else { continue };
             for (holders, time, key, record) in disks {
-                let package = PackageRef { id: key.package.clone(), op: record.op.clone() };
+                let package = PackageRef::new(key.package.clone(), record.op.clone());
                 let stored = copy_records(&before, &package);
                 let current_revision = after.get(&key).ok().flatten().map(|current| current.mod_revision);
                 if current_revision != Some(record.mod_revision) || stored != copy_records(&after, &package) {

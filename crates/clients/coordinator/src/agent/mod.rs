@@ -150,7 +150,7 @@ impl PackageAgent {
             self.rounds.finished(&RoundReport::default(), Some(text));
             return;
         };
-        let PackageRef { id: package, op } = task.package();
+        let PackageRef { id: package, op, .. } = task.package();
         self.touched.insert(package.clone());
         if task.leaves_something() {
             self.node.leftovers.notify_one();
@@ -200,7 +200,7 @@ impl PackageAgent {
 
     async fn look_up_touched(&mut self) {
         for package in &self.touched {
-            let PackageId { name, version } = package.clone();
+            let PackageId { name, version, .. } = package.clone();
             match self.node.on_disk(move |store| store.installed(&name, &version)).await {
                 Ok(Some(found)) => self
                     .disk
@@ -310,12 +310,12 @@ impl PackageAgent {
         let unreadable = found.is_none() && mod_revision(view, &key) != 0;
         let known = unreadable || found.is_some_and(|found| found.op == *op);
         (!known && self.node.usage_counts.count(op) == 0)
-            .then(|| Task::Forget(PackageRef { id: package.clone(), op: op.clone() }))
+            .then(|| Task::Forget(PackageRef::new(package.clone(), op.clone())))
     }
 
     fn todo_for(&self, view: &View, key: &PackageKey, record: &Package) -> Result<Option<Task>, Rejection> {
         let me = &self.session.me;
-        let package = PackageRef { id: key.package.clone(), op: record.op.clone() };
+        let package = PackageRef::new(key.package.clone(), record.op.clone());
         if is_stranded(record, me, |op| self.node.in_progress.contains(op)) {
             return Ok(Some(Task::Abort(package, record.epoch, record.request.clone())));
         }

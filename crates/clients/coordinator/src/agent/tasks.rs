@@ -118,7 +118,7 @@ pub(crate) async fn execute(node: &Arc<PackageNode>, session: &ActiveSession, ta
             let scope = Scope::version(&package.id);
             let scope = request.iter().fold(scope, |scope, request| scope.and_request(request));
             let reason = "the coordinator abandoned the create because the store did not respond in time";
-            let PackageRef { id, op } = package;
+            let PackageRef { id, op, .. } = package;
             let given_up =
                 session.commit(&*node.kv, &scope, |view| abort(view, id, op, *epoch, reason)).await;
             if given_up.is_ok() {

@@ -64,7 +64,7 @@ pub(crate) async fn verify(
     let Query(query) = query.map_err(|e| bad_request(e.body_text()))?;
     let op = query.op.filter(|op| !op.is_empty());
     let op = op.ok_or_else(|| bad_request("op is missing: pass the operation id of the copy to verify"))?;
-    let package = PackageRef { id, op };
+    let package = PackageRef::new(id, op);
     let session = session_of(&node)?;
     let _done = session.lost.clone().drop_guard();
     let found = load_record(&node, &session, &package).await?;
@@ -116,7 +116,7 @@ async fn verify_copy(
     let (store, package) = (node.store.clone(), package.clone());
     let checked = blocking(move || {
         let _lock = lock;
-        let PackageId { name, version } = &package.id;
+        let PackageId { name, version, .. } = &package.id;
         store.verify_against(name, version, &package.op, &manifest)
     });
     Ok((files, checked.await))

@@ -19,7 +19,7 @@ pub(crate) async fn inspect(
     modes: FileModes,
 ) -> Result<Arc<Inspection>, InspectError> {
     let roots = node.register_from.clone();
-    let PackageRef { id, op } = package.clone();
+    let PackageRef { id, op, .. } = package.clone();
     let found = node.on_disk(move |store| match from {
         None => store.inspect(&id.name, &id.version, &op),
         Some(dir) => store.inspect_elsewhere(&id.name, &id.version, dir.as_ref(), &roots),
@@ -33,7 +33,7 @@ pub(crate) async fn adopt(
     package: &PackageRef,
     found: &Arc<Inspection>,
 ) -> Result<(), InspectError> {
-    let (PackageRef { id, op }, found) = (package.clone(), found.clone());
+    let (PackageRef { id, op, .. }, found) = (package.clone(), found.clone());
     node.on_disk(move |store| store.adopt(&id.name, &id.version, &op, &found)).await
 }
 
@@ -52,7 +52,7 @@ pub(crate) async fn adopt_late(
     if !concerned {
         return Ok(None);
     }
-    let package = PackageRef { id: package_id.clone(), op: found.op.clone() };
+    let package = PackageRef::new(package_id.clone(), found.op.clone());
     let here = match inspect(node, &package, None, FileModes::of(found)).await {
         Ok(here) => here,
         Err(InspectError::Missing(_)) => return Ok(None),

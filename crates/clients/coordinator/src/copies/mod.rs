@@ -102,9 +102,10 @@ pub fn manifest_record(manifest: &DiskManifest) -> Manifest {
         size: file.size,
         hash: file.blake3.to_string(),
         executable: manifest.modes().executables.contains(&file.path),
+        extra: Default::default(),
     });
-    Manifest { files: files.collect(), holders: Vec::new(), extra: Default::default() }
-        .with_directories(manifest.modes().directories.iter().cloned().collect())
+    let directories = manifest.modes().directories.iter().cloned().collect();
+    Manifest { files: files.collect(), directories, ..Manifest::default() }
 }
 
 /// Converts a manifest record to its form on disk, and checks its digest.
@@ -114,7 +115,7 @@ fn from_record(record: &Manifest, digest: &str) -> Result<DiskManifest, String> 
     };
     let files: Result<Vec<FileEntry>, String> = record.files.iter().map(entry).collect();
     let executables = record.files.iter().filter(|file| file.executable).map(|file| file.path.clone());
-    let modes = Modes::new(executables, record.directories());
+    let modes = Modes::new(executables, record.directories.clone());
     let manifest =
         DiskManifest::new(files?).and_then(|files| files.with_modes(modes)).map_err(|e| e.to_string())?;
     if manifest.digest().to_string() != digest {
@@ -245,7 +246,7 @@ pub(crate) async fn installed(
 /// Returns the size of the package's copy on disk, which may have been an orphan until now. It disposes of any other
 /// operation's copy.
 async fn own_copy(node: &PackageNode, package: &PackageRef) -> Result<Option<u64>, StoreError> {
-    let PackageRef { id, op } = package;
+    let PackageRef { id, op, .. } = package;
     if let Some((_, bytes)) = installed(node, id).await?.filter(|(found, _)| found == op) {
         return Ok(Some(bytes));
     }
@@ -328,7 +329,7 @@ pub(crate) async fn drop_copy(
     }
     let failed = |e: StoreError| EnsureError::from(CopyError::from(e));
     let found = view.get(&PackageKey::new(&package.id))?.filter(|found| found.op == package.op);
-    let keeps_files = found.as_ref().is_some_and(|found| found.keeps_files());
+    let keeps_files = found.as_ref().is_some_and(|found| found.keeps_files);
     let proven = found.is_some_and(|found| was_ready(&found));
     let (id, op) = (package.id.clone(), package.op.clone());
     let given_up = node.on_disk(move |store| {

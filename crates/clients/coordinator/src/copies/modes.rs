@@ -15,6 +15,6 @@ pub(crate) enum FileModes {
 impl FileModes {
     /// Returns whether the manifest of a stored package includes modes.
     pub(crate) fn of(package: &Package) -> Self {
-        if package.records_modes() { Self::Recorded } else { Self::Omitted }
+        if package.records_modes { Self::Recorded } else { Self::Omitted }
     }
 }

@@ -22,7 +22,7 @@ use crate::state::operations;
 pub(crate) async fn dispose(node: &PackageNode, package_id: &PackageId, op: &str) -> Result<(), StoreError> {
     let tombstones = View::load(&*node.kv, Scope::default().and_key(&tombstone_key(op))).await;
     let was_removed = tombstones.is_ok_and(|view| has_tombstone(&view, op));
-    let (PackageId { name, version }, id) = (package_id.clone(), op.to_owned());
+    let (PackageId { name, version, .. }, id) = (package_id.clone(), op.to_owned());
     let files = node.on_disk(move |store| {
         store.discard(&id)?;
         if !was_removed {
@@ -86,7 +86,7 @@ pub async fn recover_orphans(node: Arc<PackageNode>, session: ActiveSession) {
     };
     for (name, version, op) in orphans.into_iter().filter(|(_, _, op)| ready.contains(op)) {
         let Ok(id) = PackageId::new(&name, &version) else { continue };
-        let package = PackageRef { id, op };
+        let package = PackageRef::new(id, op);
         if let Err(error) = ensure(&node, &session, &package, Requester::Node).await {
             tracing::warn!(package = %package.id, %error, "failed to reinstate a package");
         }

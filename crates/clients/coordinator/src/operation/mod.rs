@@ -76,7 +76,7 @@ impl Operation {
     /// Starts an operation with a random id. The timeout runs from now.
     pub(crate) fn new(node: Arc<PackageNode>, package: PackageId, timeout: Duration) -> Self {
         let op = format!("{:032x}", rand::random::<u128>());
-        Self::start(node, PackageRef { id: package, op }, FIRST_EPOCH, timeout)
+        Self::start(node, PackageRef::new(package, op), FIRST_EPOCH, timeout)
     }
 
     /// Continues another node's operation under a new epoch.
@@ -90,7 +90,7 @@ impl Operation {
     }
 
     fn start(node: Arc<PackageNode>, package: PackageRef, epoch: u64, timeout: Duration) -> Self {
-        let PackageRef { id, op } = package;
+        let PackageRef { id, op, .. } = package;
         let (deadline, _guard) = (Instant::now() + timeout, CoordinatorGuard::begin(&node, &id, &op));
         Self { node, package: id, op, epoch, request: None, timeout, deadline, _guard }
     }

@@ -38,7 +38,7 @@ pub(super) async fn accept(
     };
     let (_, stored) = load_ready(operation).await?;
     let (node, op) = (&operation.node, operation.op.clone());
-    let package = PackageRef { id: package_id.clone(), op: op.clone() };
+    let package = PackageRef::new(package_id.clone(), op.clone());
     let found = inspect(node, &package, Some(from), FileModes::of(&stored)).await;
     let found = found.map_err(|error| Rejection::bad_request(error.to_string()))?;
     if digest != Some(found.digest().to_string()) {

@@ -139,7 +139,7 @@ async fn report_failure(
 pub(crate) async fn confirm(node: &PackageNode, package: &PackageRef) -> Result<(), EnsureError> {
     let lock = node.copy_locks.of(&package.op);
     let _guard = lock.lock().await;
-    let PackageRef { id, op } = package.clone();
+    let PackageRef { id, op, .. } = package.clone();
     let confirmed = node.on_disk(move |store| store.confirm(&id.name, &id.version, &op)).await;
     confirmed.map(|_| ()).map_err(|e| CopyError::from(e).into())
 }

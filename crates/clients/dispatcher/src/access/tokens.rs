@@ -111,7 +111,7 @@ impl TokenCache {
         let stored = view.readable(&session_key).ok().flatten();
         let record =
             stored.as_ref().map(|it| it.value.clone()).or_else(|| self.logins.unstored(&session_key));
-        if let Some((id, session)) = record.and_then(|session| Some((session.token_id()?, session))) {
+        if let Some((id, session)) = record.and_then(|session| Some((session.token_id.clone()?, session))) {
             // The token is read again, because the age of a cached one would add to that of this entry.
             let Some(token) = Box::pin(self.load(&TokenKey { id })).await? else { return Ok(None) };
             let caller = token.caller.map(|caller| Arc::new(caller.logged_in(&session)));

@@ -71,7 +71,7 @@ impl Findings {
             };
             self.has_state = true;
             // The state of every earlier job is older, even if this one has left none that can be restored.
-            if let Some(latest) = job.snapshots().latest() {
+            if let Some(latest) = job.snapshots.latest() {
                 let (completed_ms, owner) = (latest.completed_at, job.owned_by().map(Into::into));
                 self.snapshots.extend(job.last_state().map(|path| Snapshot { path, completed_ms, owner }));
                 break;
@@ -82,7 +82,7 @@ impl Findings {
 
     async fn add_files(&mut self, reader: &StateReader<'_>, name: &str) -> Result<(), ApiError> {
         let mut nodes = reader.candidates(&RunOptions::default()).await?;
-        nodes.retain(|(_, node)| node.capabilities().contains(Capability::EARLIER_STATE));
+        nodes.retain(|(_, node)| node.capabilities.contains(Capability::EARLIER_STATE));
         if nodes.is_empty() {
             // Nodes of 0.6.0 can only tell whether the directory without a UID has files.
             match reader.is_occupied(format!("deployments/{name}")).await {

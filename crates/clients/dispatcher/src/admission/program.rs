@@ -34,8 +34,7 @@ pub(super) async fn attached_program(
     check_entry_class(stated, &file.name, &info.entry_classes)?;
     Ok(Program {
         is_new: stored.is_none(),
-        package: stored
-            .unwrap_or(PackageRef { id: jar_packages::jar_package("attached")?, op: String::new() }),
+        package: stored.unwrap_or(PackageRef::new(jar_packages::jar_package("attached")?, String::new())),
         file_name: file.name.clone(),
         entry_classes: info.entry_classes,
         requires: Capabilities::default(),
@@ -59,7 +58,7 @@ pub(super) fn uploaded_program(stated: &StatedRequest, jar: Option<&Jar>) -> Res
     };
     check_entry_class(stated, &jar.file_name, &jar.entry_classes)?;
     Ok(Program {
-        package: PackageRef { id: jar.package.clone(), op: jar.op.clone() },
+        package: PackageRef::new(jar.package.clone(), jar.op.clone()),
         file_name: jar.file_name.clone(),
         entry_classes: jar.entry_classes.clone(),
         is_new: false,

@@ -88,7 +88,7 @@ impl Settings {
         };
         if engine.is_process() {
             check_process_keys(configuration, &app.node_keys).map_err(|reason| invalid(&reason))?;
-            check_restart_keys(configuration, restart).map_err(|rejection| invalid(&rejection.text))?;
+            check_restart_keys(configuration, &restart).map_err(|rejection| invalid(&rejection.text))?;
         }
         if options.is_application() {
             script::set_statements(file).await?.check_application(configuration).map_err(bad_request)?;
@@ -222,5 +222,6 @@ pub(super) fn job_spec(
         configuration: settings.configuration,
         restart: settings.restart,
         on_lost_store: settings.on_lost_store,
+        extra: Default::default(),
     }
 }

@@ -28,7 +28,7 @@ impl<'a> Submitter<'a> {
     pub(crate) fn new(view: &View, actor: &'a Actor) -> Self {
         Self {
             actor,
-            caps: quotas::of_user(view, user_of(actor)).map(|(_, quota)| quota.caps).unwrap_or_default(),
+            caps: quotas::of_user(view, user_of(actor)).map(|(_, quota)| *quota.caps).unwrap_or_default(),
         }
     }
 

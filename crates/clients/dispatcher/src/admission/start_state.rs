@@ -267,9 +267,9 @@ impl<'a> StateReader<'a> {
         ids.retain(|id| holder.as_ref().is_none_or(|holder| id.as_str()[16..] != holder.as_str()[16..]));
         for id in ids {
             let job = self.read_job(&id).await?;
-            if let Some(job) =
-                job.filter(|job| job.state_name().or(job.state_deployment()).as_deref() == Some(state_name))
-            {
+            if let Some(job) = job.filter(|job| {
+                job.state_name.clone().or(job.state_deployment()).as_deref() == Some(state_name)
+            }) {
                 return Ok(job.owned_by().map(Into::into));
             }
         }
@@ -301,9 +301,9 @@ impl<'a> StateReader<'a> {
         let view = self.app.fresh(Scope::nodes()).await?;
         let (mut open, mut cordoned) = (Vec::new(), Vec::new());
         for (id, node) in nodes::live_nodes(&view)? {
-            let labels = node.labels();
+            let labels = &node.labels;
             let has_labels = options.require.iter().all(|(key, value)| labels.get(key) == Some(value));
-            if has_labels && node.capabilities().covers(&needed) {
+            if has_labels && node.capabilities.covers(&needed) {
                 let list = if nodes::is_draining(&view, &id.node)? { &mut cordoned } else { &mut open };
                 list.push((id.node, node.value));
             }

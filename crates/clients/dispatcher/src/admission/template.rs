@@ -184,7 +184,7 @@ pub(super) async fn class_path(
 ) -> Result<Vec<PackageRef>, ApiError> {
     let placeholder = |text: &String| {
         let package = text.parse().ok().filter(|package| to_upload.contains(package))?;
-        Some(PackageRef { id: package, op: String::new() })
+        Some(PackageRef::new(package, String::new()))
     };
     let stored: Vec<_> = stated.iter().filter(|text| placeholder(text).is_none()).cloned().collect();
     let mut stored = resolve_packages(app, &stored, actor).await?.into_iter();

@@ -26,7 +26,10 @@ pub(super) async fn record(app: &AppState, actor: &Actor, job: &JobId) {
     if actor.name().is_none() {
         return;
     }
-    let (key, record) = (FlinkJobKey::new(job), FlinkJob { submitted_at_ms: now_ms(), extra: actor.stamp() });
+    let (key, record) = (
+        FlinkJobKey::new(job),
+        FlinkJob { submitted_at_ms: now_ms(), ownership: actor.stamp(), extra: Default::default() },
+    );
     let planner =
         |view: &View| Ok(TxnBuilder::new().if_unchanged_since(view, &key).put(&key, &record).returning(()));
     if let Err(error) = app.commit_plan(&Scope::default().and_key(&key), planner).await {

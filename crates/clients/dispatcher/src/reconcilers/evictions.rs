@@ -57,8 +57,8 @@ impl Evictor {
         self.owners.update(view);
         let mut leases: HashSet<_> = self.nodes.iter().map(|(_, node)| node.lease).collect();
         let candidate = |(key, owner): (&JobOwnerKey, &Arc<Stored<JobOwner>>)| {
-            let fence = owner.fence().filter(|fence| !leases.contains(&fence.lease))?;
-            Some(Candidate { job: key.job.clone(), owner: owner.clone(), fence })
+            let fence = owner.fence.as_ref().filter(|fence| !leases.contains(&fence.lease))?;
+            Some(Candidate { job: key.job.clone(), owner: owner.clone(), fence: fence.clone() })
         };
         self.candidates = self.owners.iter().filter_map(candidate).collect();
         leases.extend(self.candidates.iter().map(|candidate| candidate.fence.lease));

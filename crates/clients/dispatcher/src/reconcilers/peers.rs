@@ -33,8 +33,7 @@ impl Peers {
         }
         let dispatchers = self.nodes.iter().filter(|(_, node)| node.is_dispatcher());
         let first = dispatchers.min_by_key(|(_, node)| node.create_revision);
-        self.selected =
-            first.map(|(key, node)| NodeRef { node: key.node.clone(), incarnation: node.create_revision });
+        self.selected = first.map(|(key, node)| NodeRef::new(key.node.clone(), node.create_revision));
     }
 
     /// True if this dispatcher is the selected one.

@@ -8,7 +8,6 @@ use kv_types::Revision;
 use records::jobs::{Driven, Planned};
 use records::keys::{JobKey, JobOwnerKey, QuotaKey};
 use records::quotas::Fences;
-use records::record::JobRole;
 use records::{JobId, TxnBuilder, View, mod_revision};
 use server_runtime::RoundReport;
 
@@ -121,7 +120,7 @@ fn log(app: &AppState, Planned { id, job, step, .. }: &Planned, report: &mut Rou
             tracing::info!(%trigger, job = %id, dispatcher = me, reason, "job is waiting for placement");
             "told-to-wait"
         }
-        Driven::Settled if matches!(job.role(), JobRole::Standby(_)) => {
+        Driven::Settled if job.kind.is_standby() => {
             tracing::info!(%trigger, job = %id, "cancelling a standby JobManager whose capacity is needed");
             "standby-cancelled"
         }

@@ -71,7 +71,7 @@ impl Holds {
         }
         let live: BTreeMap<_, _> = {
             let jobs = app.last_jobs.at(view.clone()).await;
-            let live = jobs.iter().filter(|(_, job)| !job.state.is_terminal() && !job.role().is_auxiliary());
+            let live = jobs.iter().filter(|(_, job)| !job.state.is_terminal() && !job.kind.is_auxiliary());
             live.map(|(id, job)| (job.trigger.clone(), id.clone())).collect()
         };
         let ended =

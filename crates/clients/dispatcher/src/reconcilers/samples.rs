@@ -30,7 +30,7 @@ pub(crate) async fn run(app: AppState) {
         nodes.update(&view);
         let requests = nodes.iter().filter(|(_, node)| node.runs_jobs()).filter_map(|(key, node)| {
             let (app, address) = (&app, node.node_address.as_deref()?);
-            let process = NodeRef { node: key.node.clone(), incarnation: node.create_revision };
+            let process = NodeRef::new(key.node.clone(), node.create_revision);
             let after = collected.get(&process).copied().unwrap_or(0);
             Some(async move { (process, collect(app, address, after).await.unwrap_or(after)) })
         });

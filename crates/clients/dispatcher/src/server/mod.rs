@@ -195,12 +195,12 @@ impl BoundDispatcher {
         }
         let instance = directory.as_ref().map_or(&node.boot, |directory| &directory.id);
         let witness_id = Node::witness_id_of(&name, instance);
-        node.set_witness_id(Some(&witness_id));
+        node.witness_id = Some(witness_id.clone());
         if !self.settings.security.enable {
-            node.set_accounts(vec![connections::own_uid()]);
+            node.accounts = vec![connections::own_uid()];
         }
         let security = self.port.protection.security.clone();
-        node.set_security(&security_status(&security));
+        node.security = security_status(&security);
         tokio::spawn(report_security(kv.clone(), security, session.clone()));
         let clock = MemberClock::start(kv.clone(), cluster_clock::Role::Dispatcher, &name, shutdown);
         let registrar = Registrar { kv, name, node, ttl: self.options.lease, drained: self.drained() };

@@ -120,10 +120,10 @@ pub(super) fn record(options: &DispatcherOptions, advertised: &str) -> Node {
         flink: None,
         flink_home: None,
         stopping: false,
-        extra: Default::default(),
+        ..Default::default()
     };
     node.set_rest_url(advertised);
-    node.set_settings(&published(options));
+    node.settings = published(options);
     node.advertise(Capability::LEDGERS);
     node
 }

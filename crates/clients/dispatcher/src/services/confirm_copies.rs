@@ -71,7 +71,7 @@ async fn verify(
     client: NodeClient,
     node: String,
     address: String,
-    PackageRef { id: package, op }: PackageRef,
+    PackageRef { id: package, op, .. }: PackageRef,
     limit: Duration,
 ) -> Option<String> {
     let (name, version) = (encode_segment(&package.name), encode_segment(&package.version));

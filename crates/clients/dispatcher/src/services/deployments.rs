@@ -6,7 +6,7 @@ use records::jobs::Orphan;
 use records::keys::{DeploymentKey, JobKey};
 use records::nodes::failing::{APPLICATIONS, DEPLOYMENTS, PLACEMENT};
 use records::ownership::{Actor, Owned as _};
-use records::record::{Deployment, Job, display_wait_reason};
+use records::record::{Deployment, Job};
 use records::{Rejection, Scope, View};
 use rest_types::{DeploymentDetails, DeploymentMetrics, DeploymentRow, Deployments};
 
@@ -33,8 +33,7 @@ fn cached_job(cache: &View, record: &Deployment) -> Option<Job> {
 }
 
 fn row(app: &AppState, cache: &View, name: &str, record: &Deployment, job: Option<&Job>) -> DeploymentRow {
-    let mut row =
-        DeploymentRow::new(name, record, job.and_then(Job::wait_or_failure).map(display_wait_reason));
+    let mut row = DeploymentRow::new(name, record, job.and_then(Job::wait_or_failure_message));
     let has_lost_job = record.job().is_some() && job.is_none();
     if record.awaits_step() || has_lost_job {
         row.waiting = app.failing_reconcilers().explain(row.waiting, &[DEPLOYMENTS, APPLICATIONS, PLACEMENT]);
@@ -84,7 +83,7 @@ pub(crate) async fn details(
     let cache = app.mirror.views().borrow().clone();
     let job = cached_job(&cache, &record);
     let mut details = DeploymentDetails::new(row(app, &cache, name, &record, job.as_ref()), &record);
-    details.checkpoint = job.and_then(|job| job.snapshots().checkpoint);
+    details.checkpoint = job.and_then(|job| job.snapshots.checkpoint.clone());
     if app.may_see_inputs(actor, record.owned_by())
         && let Some(desired) = record.generation(record.desired)
     {

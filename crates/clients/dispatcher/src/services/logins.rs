@@ -61,7 +61,7 @@ impl From<OidcError> for ApiError {
 /// Returns the provider's settings, if there is one.
 pub(crate) async fn provider(app: &AppState) -> Result<Option<ProviderSettings>, ApiError> {
     let stored = app.fresh(Scope::default().and_key(&provider_key())).await?.get(&provider_key())?;
-    Ok(stored.map(|stored| stored.value.settings))
+    Ok(stored.map(|stored| stored.value.settings.known))
 }
 
 /// Returns the client of the cluster's provider.
@@ -150,7 +150,7 @@ pub(crate) async fn of_pipeline(app: &AppState, user: &String, token: &str) -> R
     let rule = app.fresh(Scope::default().and_key(&key)).await?.get(&key)?;
     let missing =
         || OidcError::Rejected(format!("user {user} has no rule: an admin adds one with metactl sso trust"));
-    let settings = rule.ok_or_else(missing)?.value.settings;
+    let settings = rule.ok_or_else(missing)?.value.settings.known;
     let issuer = app.issuers.get((&settings).into())?;
     let claims = issuer.verify(token, &settings.audience).await?;
     let identity = logins::identify_by_rule(user, &settings, &claims).map_err(OidcError::Rejected)?;

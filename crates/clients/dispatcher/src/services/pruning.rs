@@ -113,7 +113,7 @@ async fn list(app: &AppState) -> Result<(Node, StateListing), ApiError> {
     let mut failure =
         ApiError::from(Rejection::wrong_state(format!("no live node can list the state directory: {cause}")));
     for (name, record) in nodes {
-        let is_able = record.capabilities().contains(Capability::FLINK_APPLICATIONS);
+        let is_able = record.capabilities.contains(Capability::FLINK_APPLICATIONS);
         let Some(address) = record.node_address.clone().filter(|_| is_able) else { continue };
         let node = Node { name, address };
         match node.call(app, "list", &()).await {

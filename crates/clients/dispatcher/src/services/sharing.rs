@@ -21,7 +21,7 @@ pub(crate) async fn quotas(app: &AppState) -> Result<Quotas, ApiError> {
     };
     let stored = app.fresh(Scope::default().and_all::<QuotaKey>()).await?.all::<QuotaKey>()?;
     let mut rows: BTreeMap<_, _> =
-        stored.iter().map(|(key, it)| (key.user.clone(), row(&key.user, it.caps, false))).collect();
+        stored.iter().map(|(key, it)| (key.user.clone(), row(&key.user, *it.caps, false))).collect();
     let default = rows.get(DEFAULT).map(|row| row.caps);
     let jobs = app.live_jobs(Freshness::Linearizable).await?;
     for (_, job) in jobs.iter().filter(|(_, job)| !job.state.is_terminal() && app.audience.shows(&job.value))

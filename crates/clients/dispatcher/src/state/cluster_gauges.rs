@@ -163,8 +163,10 @@ async fn read(
     samples.extend(packages.at(&work)?);
     samples.extend(of_deployments(app, &work));
     owners.update(&work);
-    let stranded =
-        owners.iter().filter_map(|(key, owner)| Some((&key.job, owner.fence()?.moves_at_ms?))).collect();
+    let stranded = owners
+        .iter()
+        .filter_map(|(key, owner)| Some((&key.job, owner.fence.as_ref()?.moves_at_ms?)))
+        .collect();
     samples.extend(of_jobs(&*app.last_jobs.at(work).await, &stranded, now_ms())?);
     Ok(Samples { counts: samples, odd_hosts: odd_hosts(&Observed::default(), &members)? })
 }
@@ -228,7 +230,7 @@ fn of_jobs(
     // Joining the jobs with their owners would parse every owner key for each scrape.
     let cancelled: HashSet<_> = jobs.view().keys::<JobCancelKey>()?.into_iter().map(|key| key.job).collect();
     // A TaskManager or a standby JobManager is part of its application's job.
-    let live = jobs.iter().filter(|(_, job)| !job.state.is_terminal() && !job.role().is_auxiliary());
+    let live = jobs.iter().filter(|(_, job)| !job.state.is_terminal() && !job.kind.is_auxiliary());
     let live: Vec<_> = live
         .map(|(id, job)| match job.state {
             _ if cancelled.contains(id) => (JobState::Cancelling, job),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use kv_client::Stored;
 use records::jobs::{JobView, NodeLoad, NodeSlots, count_load, count_slots, jobs_among};
 use records::keys::JobKey;
-use records::record::{Job, JobRole, NodeRef};
+use records::record::{Job, NodeRef};
 use records::{JobId, Parsed, Rejection, View, quotas};
 use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 
@@ -23,7 +23,7 @@ pub(crate) struct JobSnapshot {
 
 /// The other processes of an application are no runs, and a standby may wait for as long as the cluster is full.
 fn is_waiting_run(job: &Job) -> bool {
-    quotas::is_waiting(job) && !matches!(job.role(), JobRole::TaskManager | JobRole::Standby(_))
+    quotas::is_waiting(job) && !job.kind.is_auxiliary()
 }
 
 impl JobSnapshot {

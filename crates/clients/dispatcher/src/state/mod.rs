@@ -255,7 +255,7 @@ impl AppState {
             nodes.swap(i, rand::random_range(0..=i));
         }
         nodes.sort_by_cached_key(|(name, node)| {
-            (node.disk_problem().is_some(), is_draining(&view, name).unwrap_or(false))
+            (node.disk_problem.is_some(), is_draining(&view, name).unwrap_or(false))
         });
         Ok(nodes)
     }

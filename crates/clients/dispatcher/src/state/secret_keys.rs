@@ -31,7 +31,7 @@ impl SecretKeys {
     pub(crate) fn encrypt(&self, name: &str, value: &[u8]) -> Result<Encrypted, String> {
         let (key_id, ciphertext) =
             self.ring()?.encrypt(original_name(name), value).map_err(|error| error.to_string())?;
-        Ok(Encrypted { key_id, ciphertext })
+        Ok(Encrypted { key_id, ciphertext, extra: Default::default() })
     }
 }
 

@@ -156,8 +156,14 @@ async fn an_upload_stored_on_only_one_node_succeeds_with_a_warning() {
 
 /// Writes a manifest, which is the file list of a package, and records that the package `holder` refers to it.
 async fn put_manifest(cluster: &Cluster, digest: &str, holder: &str) {
-    let file = ManifestFile { path: "a".into(), size: 1, hash: "h".into(), executable: false };
-    let record = Manifest { files: vec![file], holders: vec![holder.into()], extra: Default::default() };
+    let file = ManifestFile {
+        path: "a".into(),
+        size: 1,
+        hash: "h".into(),
+        executable: false,
+        extra: Default::default(),
+    };
+    let record = Manifest { files: vec![file], holders: vec![holder.into()], ..Default::default() };
     let key = ManifestKey { digest: digest.into() };
     let scope = Scope::default().and_key(&key);
     commit(&cluster.kv, &scope, |_| Ok(TxnBuilder::new().if_absent(&key).put(&key, &record).returning(())))

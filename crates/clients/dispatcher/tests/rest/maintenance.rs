@@ -121,7 +121,7 @@ async fn register_fake_holder(cluster: &Cluster, address: String) {
         flink: None,
         flink_home: None,
         stopping: false,
-        extra: Default::default(),
+        ..Default::default()
     };
     let request = Register { name: "zz".into(), node, lease };
     let me =

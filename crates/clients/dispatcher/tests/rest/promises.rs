@@ -14,7 +14,8 @@ async fn a_promise_carries_the_dispatchers_witness_id_and_bad_input_is_rejected(
     let (_, dispatcher) = &live[0];
     let request = json!({ "leases": [dispatcher.lease] }).to_string();
     // The witness id identifies the dispatcher that gives the promise.
-    let expected = json!({ "witness": dispatcher.witness_id().unwrap(), "leases": [dispatcher.lease] });
+    let expected =
+        json!({ "witness": dispatcher.witness_id.as_deref().unwrap(), "leases": [dispatcher.lease] });
     assert_eq!(cluster.post(D1, "/promises", &request).await.json, expected);
     for (body, cause) in [
         ("{}".to_owned(), "missing field `leases`"),

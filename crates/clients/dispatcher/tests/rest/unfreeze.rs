@@ -117,6 +117,6 @@ fn node() -> Node {
         flink: None,
         flink_home: None,
         stopping: false,
-        extra: Default::default(),
+        ..Default::default()
     }
 }

@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use job_guard::spec::Spec;
-use records::record::{ExitClass, JobRole};
+use records::record::ExitClass;
 
 use super::failure;
 use super::flink::conf;
@@ -134,7 +134,7 @@ impl Start<'_> {
         let packages = self.job.packages().map(|package| self.package_dir(package));
         let mut packages = packages.collect::<Result<Vec<_>, _>>()?;
         // A package that was registered in place keeps its modes.
-        let has_jar = self.job.role() != JobRole::TaskManager && self.job.spec.has_jar();
+        let has_jar = !self.job.kind.is_task_manager() && self.job.spec.has_jar();
         let jar = has_jar.then(|| self.jar()).transpose()?;
         if let Some(path) = packages.iter().chain(&jar).find(|path| !sandbox.may_read(path)) {
             return Err(failed(format!("user {} may not read {}", level.account.name, path.display())));

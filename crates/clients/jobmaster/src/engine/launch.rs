@@ -5,7 +5,7 @@ use std::path::Path;
 
 use job_guard::spec::Spec;
 use records::jobs::LaunchSettings;
-use records::record::{Exit, ExitClass, JobRole};
+use records::record::{Exit, ExitClass};
 
 use super::argument_file::{self, is_java_8};
 use super::defaults::Defaults;
@@ -57,17 +57,20 @@ impl Start<'_> {
     /// Adds the run's JVM options and variables to the environment of `bin/flink`.
     pub(super) fn configure_flink_client(&self, spec: &mut Spec) -> Result<(), LaunchError> {
         // Nothing is processed while the client starts.
-        self.configure_flink_script(spec, self.job.membership().map(|_| "-XX:TieredStopAtLevel=1".to_owned()))
+        self.configure_flink_script(
+            spec,
+            self.job.membership.as_ref().map(|_| "-XX:TieredStopAtLevel=1".to_owned()),
+        )
     }
 
     /// Does the same for the script that starts a JobManager or a TaskManager, which sizes the heap itself.
     pub(super) fn configure_flink_process(&self, spec: &mut Spec) -> Result<(), LaunchError> {
         // Below 1792 MiB or two CPUs, which includes Flink's default sizes, the JVM would choose the serial collector.
         let collector = "-XX:+AlwaysActAsServerClassMachine".to_owned();
-        let uses_tls = self.job.role() == JobRole::TaskManager && self.job.application_credential().is_some();
+        let uses_tls = self.job.kind.is_task_manager() && self.job.application_credential().is_some();
         let options = [self.processor_count(), Some(collector), uses_tls.then(|| ANY_PEER_NAME.to_owned())];
         let mut options: Vec<String> = options.into_iter().flatten().collect();
-        if self.job.role() != JobRole::TaskManager {
+        if !self.job.kind.is_task_manager() {
             options.extend(LATE_OPTIMIZER.map(Into::into));
         }
         self.configure_flink_script(spec, options)
@@ -75,10 +78,7 @@ impl Start<'_> {
 
     /// Without a control group, the JVM would size its thread pools by the host's CPUs.
     fn processor_count(&self) -> Option<String> {
-        self.job
-            .options()
-            .cpus
-            .map(|cpus| format!("-XX:ActiveProcessorCount={}", cpus.millis().div_ceil(1000)))
+        self.job.options.cpus.map(|cpus| format!("-XX:ActiveProcessorCount={}", cpus.millis().div_ceil(1000)))
     }
 
     /// The run's own options come after the `defaults`, and so win.

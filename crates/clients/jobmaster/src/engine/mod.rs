@@ -21,7 +21,13 @@ use records::record::{Exit, ExitClass, RestoreMode};
 
 /// Builds the `Exit` that a job's record stores for a failure without an exit code.
 pub(crate) fn failure(class: ExitClass, text: impl Into<String>) -> Exit {
-    Exit { code: None, signal: None, class: Some(class.to_string()), text: text.into() }
+    Exit {
+        code: None,
+        signal: None,
+        class: Some(class.to_string()),
+        text: text.into(),
+        extra: Default::default(),
+    }
 }
 
 /// Returns Flink's name of a restore mode.

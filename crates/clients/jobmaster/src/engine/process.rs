@@ -103,10 +103,7 @@ impl Start<'_> {
     /// Returns the node's limits, with the memory that the run states.
     pub(super) fn limits(&self) -> Limits {
         let limits = self.options.limits();
-        Limits {
-            memory_bytes: self.job.options().memory.map(Memory::bytes).or(limits.memory_bytes),
-            ..limits
-        }
+        Limits { memory_bytes: self.job.options.memory.map(Memory::bytes).or(limits.memory_bytes), ..limits }
     }
 
     /// Returns a spec that runs `program` for this attempt, without resource limits.
@@ -174,7 +171,7 @@ impl Start<'_> {
             options,
             jar: &jar,
             packages: &self.packages()?,
-            secret_files: &Vec::from_iter(self.job.options().secret_files.keys().map(PathBuf::from)),
+            secret_files: &Vec::from_iter(self.job.options.secret_files.keys().map(PathBuf::from)),
             class: spec.entry_class.as_deref(),
             args: &spec.args,
         };
@@ -294,7 +291,13 @@ pub(super) fn has_main_thrown(dir: &AttemptDir) -> bool {
 
 /// Converts the end of a process to the `Exit` for the job's record: `Ok` if the job finished, `Err` if it failed.
 pub(crate) fn judge(dir: &AttemptDir, spec: &Spec, exit: &ExitRecord, created: bool) -> Result<Exit, Exit> {
-    let mut end = Exit { code: exit.code, signal: exit.signal, class: None, text: String::new() };
+    let mut end = Exit {
+        code: exit.code,
+        signal: exit.signal,
+        class: None,
+        text: String::new(),
+        extra: Default::default(),
+    };
     if let Some(error) = &exit.error {
         return Err(failure(ExitClass::MainFailed, error.clone()));
     }

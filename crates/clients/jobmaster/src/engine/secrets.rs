@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use job_guard::extras::Extras;
 use records::jobs::LaunchSettings;
-use records::record::{Cpus, Exit, ExitClass, Job, JobRole, secret_reference};
+use records::record::{Cpus, Exit, ExitClass, Job, JobKind, secret_reference};
 use syntax::text;
 
 use super::failure;
@@ -20,7 +20,7 @@ impl Start<'_> {
     /// Returns what the guard needs besides the spec. `process` is the job with the variables and the JVM options of
     /// this process, which are only a part of an application's.
     pub(crate) fn extras(&self, process: &Job) -> Result<Extras, Exit> {
-        let (options, spec) = (process.options(), &process.spec);
+        let (options, spec) = (&process.options, &process.spec);
         let stated = options.secret_env.iter().map(|(variable, name)| (variable.as_str(), name.as_str()));
         let configured = (spec.configuration.iter()).filter_map(|(key, value)| {
             LaunchSettings::variable_of(key, spec.engine).zip(secret_reference(value))
@@ -40,7 +40,7 @@ impl Start<'_> {
         let launch = Start { job: process, ..*self }.launch_settings()?;
         launch.environment.iter().for_each(|(name, value)| hidden.add_variable(name, value));
         launch.jvm_options.iter().for_each(|option| hidden.add_jvm_option(option));
-        if self.job.role() != JobRole::Process {
+        if self.job.kind != JobKind::Process {
             self.settings().iter().for_each(|(key, value)| hidden.add_setting(key, value));
         }
         Ok(hidden)
@@ -68,8 +68,8 @@ impl Start<'_> {
 
     /// Writes the files with secrets. Call it before the sandbox is prepared, which lets the job's user read them.
     pub(super) fn write_secret_files(&self) -> Result<(), LaunchError> {
-        for (file, name) in self.job.options().secret_files {
-            let (path, value) = (self.secrets_dir().join(file), self.secret(&name)?);
+        for (file, name) in &self.job.options.secret_files {
+            let (path, value) = (self.secrets_dir().join(file), self.secret(name)?);
             let write = || {
                 self.dir.create().and_then(|()| fs::create_dir_all(self.secrets_dir()))?;
                 OpenOptions::new()
@@ -87,8 +87,8 @@ impl Start<'_> {
 
     /// Links them into the working directory. Call it after the sandbox is prepared, which empties that.
     pub(super) fn link_secret_files(&self) -> Result<(), LaunchError> {
-        for file in self.job.options().secret_files.into_keys() {
-            let link = self.dir.current_dir().join(&file);
+        for file in self.job.options.secret_files.keys() {
+            let link = self.dir.current_dir().join(file);
             // An earlier job of the same id may have left one.
             let _ = fs::remove_file(&link);
             symlink(self.secrets_dir().join(file), link).map_err(|error| self.cannot_write(&error))?;

@@ -12,7 +12,7 @@ use records::applications::move_scope;
 use records::jobs::Restart;
 use records::keys::{JobKey, NodeDrainKey};
 use records::nodes::{is_cordoned, must_leave};
-use records::record::{Job, JobRole, JobState};
+use records::record::{Job, JobKind, JobState};
 use records::{JobId, Scope, View};
 use tokio::time::sleep;
 
@@ -52,10 +52,12 @@ fn needs_savepoint(application: &Job) -> bool {
 pub(crate) async fn until_drained(owner: &Owner, job: &Job) {
     let mut views = owner.node.views.clone();
     let node = &owner.node.options.name;
-    let application = match job.role() {
-        JobRole::JobManager | JobRole::HeldJob | JobRole::Check => Some(owner.id.clone()),
-        JobRole::TaskManager | JobRole::Standby(_) => job.task_manager().map(|own| own.application),
-        JobRole::Process | JobRole::SessionJob => None,
+    let application = match &job.kind {
+        JobKind::Application(_) | JobKind::Check(_) => Some(owner.id.clone()),
+        JobKind::TaskManager(_) | JobKind::Standby(_) => {
+            job.task_manager().map(|own| own.application.clone())
+        }
+        JobKind::Process | JobKind::SessionJob => None,
     };
     loop {
         // A view that predates the claim may show a drain that is over.
@@ -103,7 +105,7 @@ async fn leaves_with_application(owner: &Owner, view: &View, id: &JobId, own: &J
     };
     let is_leaving =
         is_due(owner, view, node, &application) || has_leaving_process(owner, id, &application).await;
-    let must_stop_first = |job: &Job| job.membership().is_some() && needs_savepoint(job);
+    let must_stop_first = |job: &Job| job.membership.is_some() && needs_savepoint(job);
     if !is_leaving || must_stop_first(&application) {
         return false;
     }

@@ -9,7 +9,7 @@ use job_guard::extras::{Extras, Secrets};
 use job_guard::spec::{AttemptDir, Spec};
 use records::jobs::{LaunchSettings, warn};
 use records::nodes::live_nodes;
-use records::record::{Exit, ExitClass, Job, JobRole};
+use records::record::{Exit, ExitClass, Job, JobKind};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -114,13 +114,13 @@ async fn until_mounted(owner: &Owner) -> Result<(), StopReason> {
 
 /// Returns what a later JobMaster needs of the attempt. A main() that submits to a session cluster cannot be resumed.
 fn handover(owner: &Owner, job: &Job, number: u32) -> Option<Handover> {
-    if job.role() == JobRole::SessionJob {
+    if job.kind == JobKind::SessionJob {
         return None;
     }
     let mut job = job.clone();
     job.start_time_limit(owner.node.clock.now());
     job.attempts = vec![records::record::Attempt { number, started_at_ms: now_ms(), ..Default::default() }];
-    let secrets = if job.role().is_flink_process() { owner.known_secrets() } else { Secrets::new() };
+    let secrets = if job.kind.is_flink_process() { owner.known_secrets() } else { Secrets::new() };
     Some(Handover::new(&owner.node.options.name, job, secrets))
 }
 
@@ -152,23 +152,23 @@ async fn spec(
     role: Role,
     stop: CancellationToken,
 ) -> Result<(Spec, Extras), LaunchError> {
-    let flink = if job.role() == JobRole::SessionJob { owner.node.flink.clone() } else { None };
+    let flink = if job.kind == JobKind::SessionJob { owner.node.flink.clone() } else { None };
     let applications = owner.node.applications.clone();
     let direct = match &applications {
-        Some(node) if job.role().is_flink_process() => {
+        Some(node) if job.kind.is_flink_process() => {
             Box::pin(direct::prepare(&owner.node.options, node, &owner.id, job)).await
         }
         Some(_) | None => None,
     };
     let has_private_arguments =
-        job.role() == JobRole::Process && (!job.spec.args.is_empty() || has_jvm_options(job));
+        job.kind == JobKind::Process && (!job.spec.args.is_empty() || has_jvm_options(job));
     let work_dir = owner.node.jobs_dir.parent().unwrap_or(&owner.node.jobs_dir);
     let uses_file = has_private_arguments
         && Box::pin(owner.node.argument_files.is_present(&owner.node.options, work_dir)).await;
     let passing = if uses_file { Passing::File } else { Passing::CommandLine };
     let prepared = make_ready(owner, job, attempt, move |start| {
         start.clear_for_files()?;
-        let prepared = if start.job.role().is_flink_process() {
+        let prepared = if start.job.kind.is_flink_process() {
             (start.application_process(applications.as_deref(), direct, role)?, None)
         } else {
             let extras = start.extras(start.job)?;
@@ -182,7 +182,7 @@ async fn spec(
         Ok(prepared)
     });
     let (prepared, warning) = prepared.await?;
-    if let Some(text) = warning.filter(|text| job.warning() != Some(text)) {
+    if let Some(text) = warning.filter(|text| job.warning.as_deref() != Some(text)) {
         Box::pin(owner.note(|view| warn(view, &owner.id, owner.epoch, &text, now_ms()))).await;
     }
     Ok(prepared)

@@ -112,16 +112,17 @@ mod tests {
     use bytes::Bytes;
     use kv_client::{Snapshot, TypedKey, record::to_bytes};
     use kv_types::{Event, EventKind, KeyRange, KeyValue};
-    use records::record::{Job, JobOwner, JobSpec, JobState, PackageRef, Placed, RestartStrategy};
+    use records::record::{Job, JobOwner, JobSpec, JobState, PackageRef, RestartStrategy};
     use records::testing::claimable;
     use records::{PackageId, TriggerId};
+    use serde_json::json;
 
     use super::*;
 
     const WAITING: usize = 5_000;
 
     fn me() -> NodeRef {
-        NodeRef { node: "n1".into(), incarnation: 7 }
+        NodeRef::new("n1".into(), 7)
     }
 
     fn id(number: usize) -> JobId {
@@ -129,7 +130,7 @@ mod tests {
     }
 
     fn job(placed: bool) -> Bytes {
-        let program = PackageRef { id: PackageId::new("p", "1.0.0").unwrap(), op: "op".into() };
+        let program = PackageRef::new(PackageId::new("p", "1.0.0").unwrap(), "op".into());
         let spec = JobSpec {
             engine: Default::default(),
             name: "Main".into(),
@@ -145,26 +146,11 @@ mod tests {
             configuration: Default::default(),
             restart: RestartStrategy::None,
             on_lost_store: Default::default(),
-        };
-        to_bytes(&Job {
-            spec,
-            trigger: TriggerId::from_random(1),
-            state: JobState::Initializing,
-            attempt: 0,
-            attempts: Vec::new(),
-            placed: placed.then(|| Placed { node: "n1".into(), incarnation: 7, at_ms: 0 }),
-            waiting: None,
-            created_at_ms: None,
-            exit: None,
-            released_epoch: None,
-            failures: 0,
-            unfit: Vec::new(),
-            pause_ms: None,
-            last_failure: None,
-            admitted_at_ms: 0,
-            ended_at_ms: None,
             extra: Default::default(),
-        })
+        };
+        let placed = placed.then(|| json!({ "node": "n1", "incarnation": 7 }));
+        let job = json!({ "spec": spec, "trigger": TriggerId::from_random(1), "state": JobState::Initializing, "placed": placed, "admitted_at_ms": 0 });
+        to_bytes(&serde_json::from_value::<Job>(job).unwrap())
     }
 
     fn put(key: &impl TypedKey, value: Bytes, revision: i64) -> Event {
@@ -208,7 +194,7 @@ mod tests {
             incarnation: 7,
             slots: 1,
             work_dir: None,
-            extra: Default::default(),
+            ..Default::default()
         });
         let owned = put(&JobOwnerKey::new(&id(3)), owner, revision + 2);
         snapshot.advance(revision + 2, std::slice::from_ref(&owned));

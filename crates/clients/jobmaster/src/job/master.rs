@@ -20,7 +20,7 @@ use std::sync::Arc;
 use client_runtime::retention::Retention;
 use coordinator::UsageGuard;
 use records::View;
-use records::record::JobRole;
+use records::record::JobKind;
 use tokio::time::Instant;
 use tracing::Instrument;
 use tracing::field::Empty;
@@ -83,18 +83,18 @@ impl JobMaster {
         let holds: Vec<UsageGuard> =
             ops.into_iter().map(|op| owner.node.packages.usage_counts.hold(op)).collect();
         let (test, began) = (owner.node.self_tests.of(&job), Instant::now());
-        let outcome = match job.role() {
-            JobRole::JobManager | JobRole::HeldJob | JobRole::Check => {
+        let outcome = match &job.kind {
+            JobKind::Application(_) | JobKind::Check(_) => {
                 Box::pin(application::start(owner, starter, job, holds)).await
             }
-            JobRole::Standby(application) => {
-                Box::pin(standby::supervise(owner, starter, &job, &application)).await
+            JobKind::Standby(own) => {
+                Box::pin(standby::supervise(owner, starter, &job, &own.application)).await
             }
-            JobRole::SessionJob => {
+            JobKind::SessionJob => {
                 starter.forget_records();
                 Box::pin(session::supervise(owner, &mut starter.uses, job)).await
             }
-            JobRole::Process | JobRole::TaskManager => {
+            JobKind::Process | JobKind::TaskManager(_) => {
                 Box::pin(process::start(owner, starter, job, holds)).await
             }
         };

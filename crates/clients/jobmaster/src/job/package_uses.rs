@@ -65,7 +65,7 @@ impl<'a> PackageUses<'a> {
     async fn hash(&self, package: &PackageRef, max_bytes: u64) -> Option<String> {
         // This job does not use the copy yet, so it must not delay another job's repair.
         let _waiting = self.owner.node.packages.usage_counts.wait(&package.op);
-        let PackageRef { id: package_id, op } = package.clone();
+        let PackageRef { id: package_id, op, .. } = package.clone();
         let hashed = self.owner.node.packages.on_disk(move |store| {
             let manifest = store.installed(&package_id.name, &package_id.version).ok()??.manifest;
             if manifest.total_bytes() > max_bytes {

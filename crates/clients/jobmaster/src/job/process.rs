@@ -7,7 +7,7 @@ use coordinator::UsageGuard;
 use job_guard::control::Order;
 use job_guard::spec::{AttemptDir, Cause, ExitRecord, Spec};
 use records::jobs::created;
-use records::record::{ExitClass, Job, JobRole, JobState};
+use records::record::{ExitClass, Job, JobState};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::config::limits::{ALIVE_AFTER, RELEASE_PAUSE};
@@ -78,7 +78,7 @@ async fn watch(
     let RunningAttempt { job, attempt, spec, is_created, is_left, .. } = &mut running;
     let dir = attempt.dir().clone();
     let store_ca = store_ca::keep_current(owner.node.applications.as_deref(), dir.clone());
-    let is_task_manager = job.role() == JobRole::TaskManager;
+    let is_task_manager = job.kind.is_task_manager();
     let mut watchdog = Watchdog::new(owner);
     let permit = (spec.attempt, attempt.permit());
     let stop = tokio::select! {
@@ -172,7 +172,7 @@ fn ended_by_itself(
     let is_created = *is_created
         || spec.created_file.as_ref().is_some_and(|file| is_present(file))
         || (*is_left && was_created(spec, &exit));
-    let outcome = if job.role() == JobRole::TaskManager {
+    let outcome = if job.kind.is_task_manager() {
         // Even after exit code 0, because the replacement of a finished TaskManager would start without a delay.
         Err(log::judge_task_manager(attempt.dir(), &exit))
     } else {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use client_runtime::now_ms;
 use job_guard::spec::AttemptDir;
 use records::jobs::say_waiting_at;
+use records::record::WaitReason;
 use tokio::time::sleep;
 
 use crate::config::limits::ALIVE_AFTER;
@@ -32,9 +33,8 @@ pub(super) async fn explain_wait(owner: &Owner, dir: &AttemptDir) -> ! {
         sleep(ALIVE_AFTER).await;
         let (has_started, reason) = (dir.has_started(), wait_reason(owner, dir));
         if reason != shown {
-            owner
-                .note(|view| say_waiting_at(view, &owner.id, owner.epoch, reason.as_deref(), now_ms()))
-                .await;
+            let stored = reason.clone().map(WaitReason::other);
+            owner.note(|view| say_waiting_at(view, &owner.id, owner.epoch, stored.as_ref(), now_ms())).await;
             shown = reason;
         }
         if has_started {

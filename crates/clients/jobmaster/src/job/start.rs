@@ -115,7 +115,7 @@ impl<'a> Starter<'a> {
     async fn is_intact(&self, package: &PackageRef) -> bool {
         let waiting = self.owner.node.packages.usage_counts.wait(&package.op);
         let lock = self.owner.node.packages.copy_locks.of(&package.op).lock_owned().await;
-        let PackageRef { id, op } = package.clone();
+        let PackageRef { id, op, .. } = package.clone();
         let is_intact = self.owner.node.packages.on_disk(move |store| {
             let (name, version) = (&id.name, &id.version);
             matches!(store.installed(name, version), Ok(Some(found)) if found.op == op)

@@ -23,7 +23,8 @@ pub(super) fn detect(config: &NodeConfig) -> Offer {
         memory_bytes: memory.saturating_sub(resources.reserved_memory.0) >> 20 << 20,
         cpu_millis: cpus.saturating_sub(resources.reserved_cpus.0.millis()),
         job_memory_bytes: config.limit_memory.map(|bytes| bytes.0),
-        enforcement: Enforcement { memory: of_memory, cpu: of_cpu },
+        enforcement: Enforcement { memory: of_memory, cpu: of_cpu, extra: Default::default() },
+        extra: Default::default(),
     };
     let (memory, cpus) = (Memory::from_bytes(offer.memory_bytes), Cpus::from_millis(offer.cpu_millis));
     tracing::info!(%memory, %cpus, enforcement = %offer.enforcement, problem, "detected the capacity for jobs");

@@ -33,7 +33,7 @@ pub(super) async fn report(node: Arc<NodeState>, session: ActiveSession) {
             let Some(mut own) = view.get(&key)?.map(|found| found.value) else {
                 return Ok(Plan::already(()));
             };
-            own.set_disk_problem(found.as_deref());
+            own.disk_problem.clone_from(&found);
             nodes::update(view, &session.me, &own)
         };
         if found != reported

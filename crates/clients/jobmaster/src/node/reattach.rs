@@ -104,7 +104,7 @@ pub(super) async fn deregister(
         return Ok(());
     };
     let scope = if held.is_dispatcher() { scope.and_all::<RunOwnerKey>() } else { scope };
-    let ended = NodeRef { node: key.node, incarnation: held.create_revision };
+    let ended = NodeRef::new(key.node, held.create_revision);
     reserve(kv, &ended, held.lease).await?;
     while commit(kv, &scope, |view| end_registration(view, &ended)).await?.result {}
     Ok(())

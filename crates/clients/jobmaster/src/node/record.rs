@@ -36,13 +36,13 @@ pub(super) fn describe(
         started_at_ms: now_ms(),
         work_dir: Some(work_dir.id.clone()),
         stopping: false,
-        extra: Default::default(),
+        ..Default::default()
     };
     if let Some(url) = &options.rest_address {
         record.set_rest_url(url);
     }
     node.self_tests.findings.borrow().apply_to(&mut record);
-    record.set_security(&security_status(security));
+    record.security = security_status(security);
     let applications = node.applications.as_ref().map(|it| &it.installations);
     record.advertise(capabilities(&record, applications));
     if node.applications.as_ref().is_some_and(|applications| applications.ports.is_some()) {
@@ -52,20 +52,20 @@ pub(super) fn describe(
         record.advertise(Capability::REATTACH);
     }
     if record.is_dispatcher() {
-        record.set_witness_id(Some(&NodeRecord::witness_id_of(&options.name, &work_dir.id)));
+        record.witness_id = Some(NodeRecord::witness_id_of(&options.name, &work_dir.id));
     }
-    record.set_flink_line(applications.map(|it| it.default.as_str()));
+    record.flink_line = applications.map(|it| it.default.clone());
     if !security.is_enabled() {
         let job_user =
             options.sandbox.level.as_ref().filter(|level| level.changes_user).map(|level| level.account.uid);
-        record.set_accounts([connections::own_uid()].into_iter().chain(job_user).collect());
+        record.accounts = [connections::own_uid()].into_iter().chain(job_user).collect();
     }
-    record.set_offer(offer);
-    record.set_settings(&options.cluster_wide());
-    record.set_labels(&options.config.resources.labels().unwrap_or_default());
-    record.set_sealing_key(Some(&node.recipient.public_key()));
+    record.offer = offer.clone();
+    record.settings = options.cluster_wide();
+    record.labels = options.config.resources.labels().unwrap_or_default();
+    record.sealing_key = Some(node.recipient.public_key());
     record.set_fault(&Fault::SANDBOX, options.sandbox.fault.as_deref());
-    record.set_isolation_warning(options.sandbox.warning.as_deref());
+    record.isolation_warning = options.sandbox.warning.clone();
     record
 }
 

@@ -24,7 +24,7 @@ use kv_client::{Kv, KvError, Stored};
 use records::fencing::evict;
 use records::jobs::is_kept;
 use records::keys::{JobKey, JobOwnerKey, NodeKey};
-use records::record::{Job, JobOwner, JobRole};
+use records::record::{Job, JobKind, JobOwner};
 use records::{Failure, JobId, Rejection, Scope, View, commit};
 use retry_policy::Policy;
 use thiserror::Error;
@@ -253,5 +253,5 @@ async fn try_release(
 }
 
 fn is_submitting(job: &Job) -> bool {
-    job.role() == JobRole::SessionJob && job.main_starts() > 0 && !job.is_created()
+    job.kind == JobKind::SessionJob && job.main_starts() > 0 && !job.is_created()
 }

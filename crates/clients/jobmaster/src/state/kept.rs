@@ -94,7 +94,7 @@ impl KeptAttempts {
             }
             let late = now().map(|now| self.late(now)).unwrap_or_default();
             join_all(late.into_iter().map(|running| running.end(grace))).await;
-            let has_limit = self.running.lock().values().any(|running| running.job.deadline_ms().is_some());
+            let has_limit = self.running.lock().values().any(|running| running.job.deadline_ms.is_some());
             tokio::select! {
                 Ok(()) = views.changed() => {}
                 () = sleep(RECHECK), if has_limit => {}

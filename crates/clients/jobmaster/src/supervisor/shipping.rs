@@ -26,10 +26,10 @@ pub(crate) fn name(id: &JobId, job: &Job, attempt: u32) -> String {
 /// Returns the deployment, the job id and the name of a job's process. A TaskManager has the id of its application.
 pub(super) fn labels(id: &JobId, job: &Job) -> (Option<String>, JobId, String) {
     match job.task_manager() {
-        Some(own) => (own.deployment, own.application, format!("taskmanager-{}", own.number)),
+        Some(own) => (own.deployment.clone(), own.application.clone(), format!("taskmanager-{}", own.number)),
         None => {
             let process = if job.is_application() { "jobmanager" } else { "main" };
-            (job.membership().map(|it| it.deployment), id.clone(), process.to_owned())
+            (job.membership.as_ref().map(|it| it.deployment.clone()), id.clone(), process.to_owned())
         }
     }
 }

@@ -112,7 +112,7 @@ async fn other_jobs_run_while_every_copy_of_one_package_is_corrupt() {
     let package = package_id("good");
     let (status, created) = a.put(&package, "nodes=all", &[("app.jar", b"other bytes")]).await;
     assert_eq!(status, 200, "{created}");
-    let good = PackageRef { id: package, op: created["op"].as_str().unwrap().to_owned() };
+    let good = PackageRef::new(package, created["op"].as_str().unwrap().to_owned());
     let damaged = [&a, &b].map(|node| node.work_dir.join("icp/corrupt/1.0.0/app.jar"));
     for file in &damaged {
         // Overwrite the file in place, which also corrupts the hard-linked blob that the node serves to its peers.

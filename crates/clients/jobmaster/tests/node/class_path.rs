@@ -73,7 +73,7 @@ async fn nested_jars_are_on_the_class_path_until_the_attempt_ends() {
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
     let (_, body) = a.put(&package_id("app"), NO_QUERY, &[("app.jar", &jar)]).await;
-    let program = PackageRef { id: package_id("app"), op: body["op"].as_str().unwrap().to_owned() };
+    let program = PackageRef::new(package_id("app"), body["op"].as_str().unwrap().to_owned());
     let stop = cluster.dir.path().join("stop");
     let job =
         cluster.admit(spec(&program, fake_main::RUNS_UNTIL_FILE_EXISTS, &[stop.to_str().unwrap()])).await;
@@ -100,7 +100,7 @@ async fn the_timeline_of_a_finished_job_names_a_missing_entry_of_its_manifest() 
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
     let (_, body) = a.put(&package_id("app"), NO_QUERY, &[("app.jar", &jar)]).await;
-    let program = PackageRef { id: package_id("app"), op: body["op"].as_str().unwrap().to_owned() };
+    let program = PackageRef::new(package_id("app"), body["op"].as_str().unwrap().to_owned());
     let job = cluster.admit(spec(&program, fake_main::SUCCEEDS, &[])).await;
     assert_eq!(cluster.until_final_state(&job).await, JobState::Finished);
     let events = history::timeline(&cluster.view(history::scope(&job)).await, &job).unwrap().unwrap().events;

@@ -218,7 +218,7 @@ impl Fixture {
         let program = deploy_to(&cluster, &a, "app", "nodes=all").await;
         let mut job_spec = spec(&program, class, &[&lock.path.to_string_lossy()]);
         if class == fake_main::FAILS_WHILE_CHILD_HOLDS_LOCK {
-            job_spec.restart = RestartStrategy::FixedDelay { attempts: 1, delay_ms: 50 };
+            job_spec.restart = RestartStrategy::fixed_delay(1, 50);
         }
         let job = cluster.admit(job_spec).await;
         assert_eq!(cluster.until_running(&job).await.attempts[0].owner.node, "a");

@@ -112,11 +112,11 @@ async fn starts_only_once_there_is_space(free_pages: usize, cause: &str) {
     drop(file);
     // The node reports a full disk once. Without that report, the job is placed as it would be just before it.
     let key = NodeKey::new(&a.name);
-    let reported = |view: &View| view.get(&key).unwrap().filter(|node| node.disk_problem().is_some());
+    let reported = |view: &View| view.get(&key).unwrap().filter(|node| node.disk_problem.is_some());
     cluster.until("the node reports its disk", Scope::nodes(), reported).await;
     let withdraw = |view: &View| {
         let (me, mut node) = (nodes::current(view, &a.name)?.unwrap(), view.get(&key)?.unwrap().value);
-        node.set_disk_problem(None);
+        node.disk_problem = None;
         nodes::update(view, &me, &node)
     };
     records::commit(&*cluster.kv, &Scope::nodes(), withdraw).await.unwrap();

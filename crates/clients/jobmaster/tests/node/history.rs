@@ -36,7 +36,7 @@ async fn only_a_failed_attempt_stores_its_last_output() {
     // before it exits with 4; an earlier failure would not be restarted.
     let mut fails_twice = spec(&program, fake_main::SIGNALS_CREATED_AND_EXITS, &["4"]);
     fails_twice.configuration.insert("engine.process.created".into(), "signal".into());
-    fails_twice.restart = RestartStrategy::FixedDelay { attempts: 1, delay_ms: 1 };
+    fails_twice.restart = RestartStrategy::fixed_delay(1, 1);
     let job = cluster.admit(fails_twice).await;
     assert!(first_output(&cluster, &job, JobState::Failed).await.is_some());
     assert_eq!(cluster.job(&job).await.attempt, 2);

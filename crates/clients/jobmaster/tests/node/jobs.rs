@@ -292,7 +292,7 @@ async fn a_real_java_runs_the_example_and_a_damaged_jar_fails_only_its_job() {
         a.put(&package, NO_QUERY, &[("app.jar", &hello), ("bad.jar", &hello[..hello.len() / 2])]).await;
     assert_eq!(status, 200, "{body}");
     let op = body["op"].as_str().unwrap().to_owned();
-    let program = PackageRef { id: package, op };
+    let program = PackageRef::new(package, op);
     // The entry class comes from the JAR's manifest.
     let mut valid = spec(&program, "", &[]);
     valid.entry_class = None;

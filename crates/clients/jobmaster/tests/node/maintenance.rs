@@ -29,7 +29,7 @@ async fn post(node: &TestNode, path: &str) -> (u16, Value) {
 
 /// Makes the node check its copy against the manifest, and returns the report. Its `rows` list the damaged files.
 async fn verify(node: &TestNode, package: &PackageRef, repair: bool) -> Value {
-    let PackageId { name, version } = &package.id;
+    let PackageId { name, version, .. } = &package.id;
     let path = format!("/packages/{name}/{version}/verify?op={}&repair={repair}", package.op);
     let (status, body) = post(node, &path).await;
     assert_eq!(status, 200, "{body}");

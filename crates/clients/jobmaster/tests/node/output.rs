@@ -181,7 +181,7 @@ async fn a_restarting_job_keeps_five_attempts_for_readers_and_shippers() {
     let mut failing =
         spec(&program, fake_main::SIGNALS_CREATED_AND_EXITS, &["4", &"a line of output\n".repeat(300)]);
     failing.configuration.insert("engine.process.created".into(), "signal".into());
-    failing.restart = RestartStrategy::FixedDelay { attempts: 6, delay_ms: 1 };
+    failing.restart = RestartStrategy::fixed_delay(6, 1);
     let job = cluster.admit(failing).await;
     let (_, _, record) = cluster.until_ended(&job).await;
 

@@ -109,7 +109,7 @@ async fn equal_files_on_three_nodes_become_a_package_that_runs_and_can_be_remove
 
     // Jobs run from the package, and a node that joins later fetches it from its peers.
     let op = package_record(&cluster).await.unwrap().op;
-    let program = PackageRef { id: package_id("app"), op };
+    let program = PackageRef::new(package_id("app"), op);
     let mut options = cluster.options("late");
     // The scheduler places the jobs on this node, because it has the most free slots.
     options.slots = 40;
@@ -324,7 +324,7 @@ async fn another_node_can_complete_a_register_after_the_coordinators_death() {
     let (app, scope) = (package_id("app"), Scope::package(&package_id("app")));
     let key = NodeKey { node: "b".into() };
     let b_incarnation = cluster.view(Scope::nodes()).await.get(&key).unwrap().unwrap().create_revision;
-    let b_ref = NodeRef { node: "b".into(), incarnation: b_incarnation };
+    let b_ref = NodeRef::new("b".into(), b_incarnation);
     // The test completes the register in the name of node `b`. Partition `b` meanwhile, or it would roll back an
     // operation that it does not know.
     store_of_b.set_partitioned(true);

@@ -91,9 +91,9 @@ async fn a_configured_isolation_is_used_and_never_weakened() {
     options.config.isolation = "user-namespace".into();
     let node = cluster.node_with(options).await;
     let job = cluster.admit(spec(&deploy(&cluster, &node, "b").await, fake_main::SUCCEEDS, &[])).await;
-    let names_the_key = |why: &String| why.contains("engine.process.isolation = user-namespace");
+    let names_the_key = |why: &str| why.contains("engine.process.isolation = user-namespace");
     let record =
-        cluster.until_job(&job, "the reason", |job| job.waiting.as_ref().is_some_and(names_the_key)).await;
+        cluster.until_job(&job, "the reason", |job| job.waiting.as_deref().is_some_and(names_the_key)).await;
     assert_eq!(record.main_starts(), 0);
     node.stop().await;
 }
@@ -136,7 +136,7 @@ async fn a_node_reports_that_its_disk_is_full() {
         .until("the report", records::Scope::nodes(), |view| {
             let nodes = records::nodes::live_nodes(view).ok()?;
             let (_, record) = nodes.first()?;
-            record.disk_problem().map(ToOwned::to_owned)
+            record.disk_problem.clone()
         })
         .await;
     assert!(problem.contains("icp.min-free"), "{problem}");

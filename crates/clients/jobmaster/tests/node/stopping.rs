@@ -189,7 +189,7 @@ async fn a_failed_main_restarts_according_to_its_restart_strategy() {
     let program = deploy(&cluster, &a, "app").await;
     let with_one_restart = |class: &str, args: &[&str]| {
         let mut spec = spec(&program, class, args);
-        spec.restart = RestartStrategy::FixedDelay { attempts: 1, delay_ms: 50 };
+        spec.restart = RestartStrategy::fixed_delay(1, 50);
         spec
     };
     let mark = cluster.dir.path().join("was-here");

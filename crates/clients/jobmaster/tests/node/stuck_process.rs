@@ -77,7 +77,7 @@ impl Drop for Sleeper {
 async fn fails_once(cluster: &Cluster, program: &PackageRef, marker_file: &str) -> JobId {
     let mut spec =
         spec(program, fake_main::FAILS_ONCE, &[&cluster.dir.path().join(marker_file).to_string_lossy()]);
-    spec.restart = RestartStrategy::FixedDelay { attempts: 1, delay_ms: 50 };
+    spec.restart = RestartStrategy::fixed_delay(1, 50);
     cluster.admit(spec).await
 }
 

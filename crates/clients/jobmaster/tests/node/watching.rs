@@ -46,7 +46,8 @@ async fn place_without_entry(cluster: &Cluster, node: &TestNode, spec: JobSpec) 
     let id = cluster.admit(spec).await;
     let mut job = cluster.until_job(&id, "the wait reason", |job| job.waiting.is_some()).await;
     let me = node.node.session().borrow().clone().unwrap().me;
-    job.placed = Some(Placed { node: me.node, incarnation: me.incarnation, at_ms: 0 });
+    job.placed =
+        Some(Placed { node: me.node, incarnation: me.incarnation, at_ms: 0, extra: Default::default() });
     write(cluster, TxnBuilder::new().put(&JobKey::new(&id), &job).delete(&NodeDrainKey::new(&node.name)))
         .await;
     id

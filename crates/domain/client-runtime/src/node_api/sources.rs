@@ -22,7 +22,7 @@ pub fn sources(
     let mut addresses = Vec::new();
     for (key, copy) in view.under::<CopyKey>(&below(CopyKey::PREFIX, package))? {
         let holds = matches!(copy.state, CopyState::Present | CopyState::Draining) && copy.op == found.op;
-        let writer = NodeRef { node: key.node.clone(), incarnation: copy.incarnation };
+        let writer = NodeRef::new(key.node.clone(), copy.incarnation);
         if holds && key.node != not && nodes::is_alive(view, &writer)? {
             addresses.extend(address(&key.node)?);
         }

@@ -58,6 +58,6 @@ fn record(view: &View, me: &NodeRef, status: &SecurityStatus) -> Result<Plan<()>
     let Some(mut node) = view.get(&NodeKey::new(&me.node))?.map(|held| held.value) else {
         return Ok(Plan::already(()));
     };
-    node.set_security(status);
+    node.security = status.clone();
     nodes::update(view, me, &node)
 }

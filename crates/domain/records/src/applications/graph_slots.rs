@@ -9,7 +9,7 @@ use crate::jobs::task_manager_capacity;
 use crate::keys::JobKey;
 use crate::names::JobId;
 use crate::plan::{Plan, TxnBuilder};
-use crate::record::{Application, Job, JobRole, display_wait_reason};
+use crate::record::{Application, Job, WaitReason};
 use crate::rejection::Rejection;
 use crate::view::View;
 
@@ -18,8 +18,8 @@ impl Job {
     pub fn lacks_graph_slots(&self) -> bool {
         self.application().is_some_and(|application| {
             application.graph_slots > application.slots_for(self.spec.parallelism)
-                && self.role() != JobRole::Check
-                && self.scaling().status.parallelism.is_empty()
+                && !self.kind.is_check()
+                && self.scaling.status.parallelism.is_empty()
         })
     }
 
@@ -32,7 +32,7 @@ impl Job {
         let (needed, granted) = (application.graph_slots, application.slots_for(self.spec.parallelism));
         Some(format!(
             "the job's graph needs {needed} slots, and it has {granted}: {}; {FEWER_SLOTS}",
-            application.shortage?
+            application.shortage.as_ref()?
         ))
     }
 }
@@ -48,12 +48,12 @@ pub fn grant_graph_slots(view: &View, id: &JobId, cache: &View, now_ms: u64) -> 
         return Ok(Plan::already(()));
     };
     let granted = Application { slots: before.graph_slots, shortage: None, ..before.clone() };
-    let wanted = granted.task_managers_for(found.spec.parallelism);
+    let wanted = found.wanted_task_managers(&granted);
     let shortage = if wanted > MAX_TASK_MANAGERS {
         Some(format!("an application has at most {MAX_TASK_MANAGERS} TaskManagers"))
     } else {
         let (_, obstacle) = task_manager_capacity(cache, (id, &found), wanted as u64, now_ms)?;
-        obstacle.as_deref().map(display_wait_reason)
+        obstacle.as_ref().map(WaitReason::message)
     };
     let application = match shortage {
         None => granted,
@@ -66,7 +66,7 @@ pub fn grant_graph_slots(view: &View, id: &JobId, cache: &View, now_ms: u64) -> 
         Some(_) => Application { shortage, ..before },
     };
     let mut job = found.value.clone();
-    job.set_application(Some(application));
+    job.update_application(application);
     let txn = TxnBuilder::new().if_unchanged(&JobKey::new(id), &found).put_job(id, Some(&found.value), &job);
     Ok(txn.wake_node(id, &found).returning(()))
 }

@@ -82,8 +82,8 @@ impl Job {
     /// JobManager does not count, because it moves without a restart of the job.
     pub fn must_move(&self, view: &View, id: &JobId, now: impl Into<Now>) -> bool {
         let now = now.into();
-        let numbers = self.application().unwrap_or_default().task_managers;
-        let task_managers = numbers.into_iter().filter_map(|number| Location::of_member(view, id, number));
+        let numbers = self.task_manager_numbers().iter().copied();
+        let task_managers = numbers.filter_map(|number| Location::of_member(view, id, number));
         let mut hosts = task_managers.chain([Location::of(self)]).filter_map(|location| location.node);
         hosts.any(|node| nodes::must_leave(view, &node, self, now))
     }

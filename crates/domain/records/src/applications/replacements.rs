@@ -30,7 +30,7 @@ use crate::keys::{DeadTaskManagerKey, JobKey};
 use crate::names::JobId;
 use crate::nodes;
 use crate::plan::{Plan, TxnBuilder};
-use crate::record::{Application, IndexEntry, Job, JobState, Leaving, TaskManager};
+use crate::record::{Application, IndexEntry, Job, JobState, Leaving};
 use crate::rejection::Rejection;
 use crate::view::View;
 
@@ -121,7 +121,7 @@ impl Processes<'_> {
                 && let Some(replacement) = free_numbers.next()
             {
                 pairs.push((
-                    Leaving { number, node, epoch: location.epoch, replacement },
+                    Leaving { number, node, epoch: location.epoch, replacement, extra: Default::default() },
                     location.series_number,
                 ));
             }
@@ -163,11 +163,10 @@ pub fn replace(view: &View, id: &JobId, due: &Replacement, now_ms: u64) -> Resul
     }
     let create =
         |(member, mut job): (JobId, Job), replaces_epoch: Revision, inherited_number: Option<u32>| {
-            job.set_task_manager(job.task_manager().map(|own| TaskManager {
-                replaces_epoch,
-                inherited_number,
-                ..own
-            }));
+            if let Some(own) = job.task_manager_mut() {
+                own.replaces_epoch = replaces_epoch;
+                own.inherited_number = inherited_number;
+            }
             create_task_manager(&member, &job)
         };
     let mut txn = TxnBuilder::new().if_unchanged(&JobKey::new(id), &found);
@@ -205,7 +204,7 @@ pub fn replace(view: &View, id: &JobId, due: &Replacement, now_ms: u64) -> Resul
         }
     }
     let mut job = found.value.clone();
-    job.set_application(Some(application));
+    job.update_application(application);
     Ok(txn.put_job(id, Some(&found.value), &job).returning(()))
 }
 
@@ -224,7 +223,8 @@ pub enum Readiness {
 impl Readiness {
     /// `registered` has the names of the TaskManagers that the JobManager knows. Scope: [`super::move_scope`].
     pub fn of(view: &View, (id, job): (&JobId, &Job), registered: &[String]) -> Result<Self, Rejection> {
-        let (application, closed) = (job.application().unwrap_or_default(), ClosedNodes::of(view)?.all);
+        let (application, closed) =
+            (job.application().cloned().unwrap_or_default(), ClosedNodes::of(view)?.all);
         let locate = |number| Location::of_member(view, id, number);
         let progress = |replacement: Option<u32>| {
             let Some((number, location)) = replacement.zip(replacement.and_then(locate)) else {

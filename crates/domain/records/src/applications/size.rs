@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::ports::fixed_port;
-use crate::jobs::task_manager::{BACKOFF, MAX_TASK_MANAGERS};
-use crate::record::{Application, Backoff, Cpus, Memory, Resources, RestartStrategy, RunOptions};
+use crate::jobs::task_manager::{MAX_TASK_MANAGERS, backoff};
+use crate::record::{Application, Cpus, Memory, Resources, RestartStrategy, RunOptions};
 use crate::rejection::Rejection;
 
 const SLOTS: &str = "taskmanager.numberOfTaskSlots";
@@ -19,8 +19,7 @@ const DEFAULT_JOB_MANAGER_BYTES: u64 = 1600 << 20;
 
 /// The first restart is immediate. A JobManager that keeps failing fails its job after about three minutes of delays.
 /// Its node reports only the time for which it ran the job, so a slow start does not reset the count.
-pub(crate) const JOB_MANAGER_RESTARTS: RestartStrategy =
-    RestartStrategy::ExponentialDelay(Backoff { attempts: Some(10), ..BACKOFF });
+pub(crate) const JOB_MANAGER_RESTARTS: RestartStrategy = RestartStrategy::ExponentialDelay(backoff(Some(10)));
 
 /// Validates the size of an application, and returns its state before it is prepared.
 pub fn size(
@@ -48,8 +47,9 @@ pub fn size(
     let cpus = cpus.map_err(|reason| invalid(JOB_MANAGER_CPUS, reason.to_string()))?;
     let job_manager_bytes = memory(JOB_MANAGER_MEMORY)?.unwrap_or(DEFAULT_JOB_MANAGER_BYTES);
     let application = Application {
-        job_manager: Resources::new(0, job_manager_bytes, cpus.map_or(0, Cpus::millis)),
-        task_manager: Resources::new(slots.into(), task_manager_bytes, options.cpus.map_or(0, Cpus::millis)),
+        job_manager: Resources::new(0, job_manager_bytes, cpus.map_or(0, Cpus::millis)).into(),
+        task_manager: Resources::new(slots.into(), task_manager_bytes, options.cpus.map_or(0, Cpus::millis))
+            .into(),
         version: options.flink_version.clone(),
         running_parallelism: parallelism,
         standby: options.standby.unwrap_or(0),
@@ -120,6 +120,7 @@ fn flink_memory(text: &str) -> Result<u64, String> {
 impl Application {
     /// Returns what all its processes take together.
     pub fn total(&self, parallelism: u32) -> Resources {
-        (0..self.task_managers_for(parallelism)).fold(self.job_manager, |sum, _| sum.plus(self.task_manager))
+        (0..self.task_managers_for(parallelism))
+            .fold(*self.job_manager, |sum, _| sum.plus(*self.task_manager))
     }
 }

@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use crate::keys::JobKey;
 use crate::names::JobId;
-use crate::record::{Exit, Job, JobState, display_wait_reason, error_line};
+use crate::record::{Exit, Job, JobState, WaitReason, error_line};
 use crate::view::{Scope, View};
 
 /// Fits the numbers in Flink's explanation of too little memory.
@@ -73,7 +73,7 @@ impl TaskManagerRow {
             attempt: record.attempt,
             started_at_ms: record.attempts.last().map_or(0, |last| last.started_at_ms),
             failure: failure.map(|line| line.chars().take(MAX_FAILURE_CHARS).collect()),
-            waiting: record.waiting.as_deref().map(display_wait_reason),
+            waiting: record.waiting.as_ref().map(WaitReason::message),
             local_state_bytes: record.task_manager().map_or(0, |own| own.local_state_bytes),
             failures: record.failures,
             exit: record.last_failure.clone(),

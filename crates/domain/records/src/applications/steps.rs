@@ -49,7 +49,7 @@ impl Preparation {
 
 pub(super) fn live(view: &View, id: &JobId) -> Result<Option<(Stored<Job>, Application)>, Rejection> {
     let job = view.get(&JobKey::new(id))?.filter(|job| !job.state.is_terminal());
-    Ok(job.and_then(|job| job.application().map(|application| (job, application))))
+    Ok(job.and_then(|job| job.application().cloned().map(|application| (job, application))))
 }
 
 /// Selects the records that [`prepare`] reads.
@@ -78,6 +78,7 @@ pub fn prepare(view: &View, id: &JobId, inputs: &Preparation) -> Result<Plan<()>
             value: secret.clone(),
             allowed,
             updated_at_ms: inputs.now_ms,
+            ownership: Default::default(),
             extra: Default::default(),
         };
         txn = txn.put(&grant_key, &grant).put(&SecretKey::new(&name), &secret);
@@ -85,7 +86,7 @@ pub fn prepare(view: &View, id: &JobId, inputs: &Preparation) -> Result<Plan<()>
         application.credential = Some(name);
     }
     let mut job = found.value.clone();
-    job.set_application(Some(Application { prepared: true, ..application }));
+    job.update_application(Application { prepared: true, ..application });
     Ok(txn.put_job(id, Some(&found.value), &job).returning(()))
 }
 
@@ -97,7 +98,7 @@ pub fn release(view: &View, id: &JobId) -> Result<Plan<()>, Rejection> {
     };
     let mut job = found.value.clone();
     job.set_hold(None);
-    let start = JobStart { path: job.spec.savepoint_path.clone() };
+    let start = JobStart { path: job.spec.savepoint_path.clone(), extra: Default::default() };
     let txn = TxnBuilder::new().if_unchanged(&JobKey::new(id), &found).put(&JobStartKey(id.clone()), &start);
     Ok(txn.put_job(id, Some(&found.value), &job).returning(()))
 }
@@ -132,21 +133,21 @@ pub fn resize(view: &View, id: &JobId, now_ms: u64) -> Result<Plan<()>, Rejectio
     }
     application.retain_task_managers(|number| kept.contains(&number));
     if application.slots == 0 {
-        kept.truncate(application.task_managers_for(found.spec.parallelism));
+        kept.truncate(found.wanted_task_managers(&application));
         application.retain_task_managers(|number| kept.contains(&number));
     }
-    let wanted = application.task_managers_for(found.spec.parallelism);
+    let wanted = found.wanted_task_managers(&application);
     for _ in (kept.len()..wanted).take(task_managers_per_transaction(&found)) {
         application.last_number += 1;
         application.task_managers.push(application.last_number);
         let (new_id, job) = new_task_manager((id, &found), &application, application.last_number, now_ms)?;
         txn = txn.and(create_task_manager(&new_id, &job));
     }
-    if found.application().as_ref() == Some(&application) {
+    if found.application() == Some(&application) {
         return Ok(Plan::already(()));
     }
     let mut job = found.value.clone();
-    job.set_application(Some(application));
+    job.update_application(application);
     Ok(txn.put_job(id, Some(&found.value), &job).returning(()))
 }
 
@@ -169,9 +170,9 @@ pub fn report(
     change: impl FnOnce(&mut Application),
 ) -> Result<Plan<()>, Rejection> {
     update(view, id, epoch, 0, |job| {
-        let mut application = job.application();
-        application.as_mut().map(change);
-        job.set_application(application);
+        if let Some(application) = job.application_mut() {
+            change(application);
+        }
     })
 }
 
@@ -183,7 +184,9 @@ pub fn report_local_state(
     bytes: u64,
 ) -> Result<Plan<()>, Rejection> {
     update(view, id, epoch, 0, |job| {
-        job.set_task_manager(job.task_manager().map(|own| TaskManager { local_state_bytes: bytes, ..own }));
+        if let Some(own) = job.task_manager_mut() {
+            own.local_state_bytes = bytes;
+        }
     })
 }
 

@@ -14,7 +14,8 @@ pub fn job_manager_process(job: &Job) -> Job {
         .configuration
         .retain(|key, _| !has_options_of(key, "taskmanager") && !key.starts_with(TASK_MANAGER_ENV_PREFIX));
     let RunOptions { memory, cpus, .. } = limits(job.demand());
-    process.extra.extend(RunOptions { memory, cpus, ..job.options() }.fields());
+    process.options.memory = memory;
+    process.options.cpus = cpus;
     process
 }
 

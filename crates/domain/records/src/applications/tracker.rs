@@ -181,18 +181,22 @@ impl Tracker {
             };
             let Some(job) = record.filter(|job| !job.state.is_terminal()) else { continue };
             if let Some(application) = job.application() {
-                let wanted = application.task_managers_for(job.spec.parallelism);
+                let wanted = job.wanted_task_managers(application);
                 if job.lacks_graph_slots() {
                     self.lacking_slots.insert(id.clone());
                 }
                 self.locations.insert(id.clone(), Location::of(&job));
                 self.applications.insert(
                     id,
-                    LiveApplication { application, wanted, is_replaced_first: job.is_replaced_first() },
+                    LiveApplication {
+                        application: application.clone(),
+                        wanted,
+                        is_replaced_first: job.is_replaced_first(),
+                    },
                 );
             } else if let Some(own) = job.task_manager() {
                 self.locations.insert(id.clone(), Location::of(&job));
-                self.members.insert(id, (own.application, own.number));
+                self.members.insert(id, (own.application.clone(), own.number));
             }
         }
     }

@@ -209,7 +209,7 @@ fn remove_run_of(
 
 /// True for a completed run whose job has ended.
 pub(super) fn is_history(run: &Run) -> bool {
-    run.phase == Phase::Completed && !run.is_held()
+    run.phase == Phase::Completed && !run.is_held
 }
 
 /// Returns the scope of [`trim_tokens`].

@@ -58,8 +58,8 @@ fn restore_owner(
 ) -> Result<TxnBuilder, Rejection> {
     let epoch = view.created_at(key)?;
     let started = job.attempts.last().filter(|attempt| Some(attempt.epoch) == epoch);
-    let placed = job.placed.as_ref().map(|at| NodeRef { node: at.node.clone(), incarnation: at.incarnation });
-    let Some(NodeRef { node, mut incarnation }) = started.map(|attempt| attempt.owner.clone()).or(placed)
+    let placed = job.placed.as_ref().map(|at| NodeRef::new(at.node.clone(), at.incarnation));
+    let Some(NodeRef { node, mut incarnation, .. }) = started.map(|attempt| attempt.owner.clone()).or(placed)
     else {
         // A job without a placement cannot have been claimed.
         return Ok(txn.delete(key));
@@ -111,14 +111,13 @@ fn placeholder(view: &View, cancel: &Cancel) -> Result<Job, Rejection> {
     for key in view.keys::<PinKey>()?.into_iter().filter(|key| key.job == *id) {
         let pin = view.readable(&key)?;
         trigger = trigger.or_else(|| pin.as_ref().map(|pin| pin.trigger.clone()));
-        packages
-            .push(PackageRef { id: key.package, op: pin.map_or_else(|| UNKNOWN.into(), |pin| pin.value.op) });
+        packages.push(PackageRef::new(key.package, pin.map_or_else(|| UNKNOWN.into(), |pin| pin.value.op)));
     }
     let run = run.map(|(_, run)| run.value);
     let program = match (packages.pop(), &run) {
         (Some(package), _) => package,
         (None, Some(run)) => run.program.clone(),
-        (None, None) => PackageRef { id: PackageId::new(UNKNOWN, "0")?, op: UNKNOWN.into() },
+        (None, None) => PackageRef::new(PackageId::new(UNKNOWN, "0")?, UNKNOWN.into()),
     };
     let slots = owner.as_ref().map_or(1, |owner| owner.slots);
     let spec = JobSpec {
@@ -141,16 +140,18 @@ fn placeholder(view: &View, cancel: &Cancel) -> Result<Job, Rejection> {
         } else {
             OnLostStore::Kill
         },
+        extra: Default::default(),
     };
     // An owned job stays placed on its owner, which watches only the jobs that are placed on it.
     let placed = owner.as_ref().map(|owner| Placed {
         node: owner.node.clone(),
         incarnation: owner.incarnation,
         at_ms: cancel.now_ms,
+        extra: Default::default(),
     });
     let attempt = owner.map(|owner| Attempt {
         number: 1,
-        owner: NodeRef { node: owner.node.clone(), incarnation: owner.incarnation },
+        owner: NodeRef::new(owner.node.clone(), owner.incarnation),
         epoch: owner.create_revision,
         ..Attempt::default()
     });

@@ -57,6 +57,11 @@ fn placeholder(view: &View, package: &PackageId) -> Result<Package, Rejection> {
         request: None,
         created_at_ms: 0,
         from: None,
+        ownership: Default::default(),
+        records_modes: false,
+        is_reused: false,
+        is_for_all_nodes: false,
+        keeps_files: false,
         extra: Default::default(),
     })
 }

@@ -47,6 +47,11 @@ pub fn salvage_run(view: &View, delete: &Delete) -> Result<Plan<()>, Rejection> 
         ended_at_ms: delete.now_ms,
         accepted_at_ms: 0,
         accepted_by: String::new(),
+        ownership: Default::default(),
+        options: Default::default(),
+        is_held: false,
+        is_rebuilt: false,
+        inputs_withheld: false,
         extra: Default::default(),
     };
     let mut txn = TxnBuilder::new()

@@ -242,10 +242,21 @@ fn new_record(request: &ChangeRequest) -> Deployment {
         health: Default::default(),
         scaling: Default::default(),
         events: Vec::new(),
-        extra: request.actor.stamp(),
+        ownership: request.actor.stamp(),
+        state_grants: Default::default(),
+        has_separate_state: false,
+        withdrawn_policy: None,
+        graph_slots: None,
+        needs_savepoint: None,
+        kept_packages: None,
+        timers: Default::default(),
+        job_ends: Vec::new(),
+        failed_on: Default::default(),
+        restored_at_revision: None,
+        extra: Default::default(),
     };
     if record.owned_by().is_some() {
-        record.set_kept_packages(Some(BTreeSet::new()));
+        record.kept_packages = Some(BTreeSet::new());
     }
     record
 }
@@ -297,7 +308,7 @@ pub(super) fn decide(view: &View, request: &ChangeRequest) -> Result<(Deployment
     }
     if record != before {
         if request.is_directory_taken && !before.has_application() {
-            record.set_separate_state(true);
+            record.has_separate_state = true;
         }
         if let Some((path, directories)) = &request.grant {
             record.grant(path, directories.clone());

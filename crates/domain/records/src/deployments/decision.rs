@@ -7,7 +7,7 @@ use kv_client::Stored;
 use super::timers::Moment;
 use crate::jobs::Unplaceable;
 use crate::names::{JobId, PackageId};
-use crate::record::{Job, SavedState, TimeLimit, display_wait_reason};
+use crate::record::{Job, SavedState, TimeLimit};
 use crate::runs::{Admission, graph_too_large, missing_secret};
 
 /// What a deployment does about its live job.
@@ -173,10 +173,10 @@ impl Obstacle {
             Self::NoSecret(name) => missing_secret(name),
             Self::NoRight(reason) => reason.clone(),
             Self::GraphSlots { cause, slots, parallelism } => {
-                graph_too_large(*slots, *parallelism, &display_wait_reason(&cause.text))
+                graph_too_large(*slots, *parallelism, &cause.reason.message())
             }
             Self::Placement { cause, scaled_slots, former_default } => {
-                let mut text = display_wait_reason(&cause.text);
+                let mut text = cause.reason.message();
                 if let Some(slots) = scaled_slots {
                     text += &format!("; it is scaled to {slots} slots: see metactl deployment scale");
                 }
@@ -247,7 +247,7 @@ impl fmt::Display for LateStart {
         match self {
             Self::FixedPort { key } => write!(f, "{key} opens a fixed port"),
             Self::LostCapacity => f.write_str("other jobs have taken the free capacity"),
-            Self::Placement(cause) => f.write_str(&display_wait_reason(&cause.text)),
+            Self::Placement(cause) => f.write_str(&cause.reason.message()),
         }
     }
 }

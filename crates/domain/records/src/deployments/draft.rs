@@ -88,7 +88,7 @@ impl Draft<'_> {
         record.replaced_policy.take_if(|(number, _)| Some(*number) <= stable);
         if let Some((number, policy)) = record.replaced_policy.take_if(|(number, _)| newest < *number) {
             let withdrawn = std::mem::replace(&mut record.policy, policy);
-            record.set_withdrawn_policy(record.generations.last().map(|last| (last.number, withdrawn)));
+            record.withdrawn_policy = record.generations.last().map(|last| (last.number, withdrawn));
             self.info(&format!("restored the settings from before generation {number}"));
         }
     }

@@ -14,8 +14,8 @@ impl Deployment {
         let added = after.generation(after.desired).filter(|_| after.desired > self.desired)?;
         let last = self.generations.iter().rfind(|generation| generation.cause == APPLY)?;
         let GenerationVerdict::Failed(reason) = &last.verdict else { return None };
-        let withdrawn = self.withdrawn_policy().filter(|(number, _)| *number >= last.number);
-        let policy = withdrawn.map_or_else(|| self.policy.clone(), |(_, policy)| policy);
+        let withdrawn = self.withdrawn_policy.as_ref().filter(|(number, _)| *number >= last.number);
+        let policy = withdrawn.map_or_else(|| self.policy.clone(), |(_, policy)| policy.clone());
         let is_equal = run_fields(&added.run) == run_fields(&last.run)
             && policy_fields(&after.policy) == policy_fields(&policy)
             && after.start == self.start;

@@ -51,9 +51,9 @@ impl EarlierState {
 
     /// True if the job has had state as a job of the deployment `name`. Any run can have that deployment's label.
     pub fn is_shown_by(job: &Job, name: &str) -> bool {
-        job.membership().is_some_and(|member| member.deployment == name)
-            && job.state_policy().is_stateful
-            && (job.snapshots().latest().is_some() || job.spec.savepoint_path.is_some())
+        job.membership.as_ref().is_some_and(|member| member.deployment == name)
+            && job.state_policy.is_stateful
+            && (job.snapshots.latest().is_some() || job.spec.savepoint_path.is_some())
     }
 
     /// Rejects a new deployment that it [concerns](Self::concerns), unless there is none.

@@ -32,7 +32,7 @@ pub(super) fn run_directory(job: &JobId) -> String {
 impl Deployment {
     /// Returns the directories that its jobs may read without a further check of their owner.
     pub fn granted_directories(&self) -> BTreeSet<String> {
-        self.state_grants().into_values().flatten().chain(self.adopted_directories()).collect()
+        self.state_grants.values().flatten().cloned().chain(self.adopted_directories()).collect()
     }
 
     fn adopted_directories(&self) -> impl Iterator<Item = String> {
@@ -42,12 +42,12 @@ impl Deployment {
 
     /// Returns the directories that a job needs to start from `state`.
     pub(super) fn directories_for(&self, state: &SavedState) -> BTreeSet<String> {
-        let SavedState::At(path) = state else { return BTreeSet::new() };
+        let SavedState::At { path, .. } = state else { return BTreeSet::new() };
         if path == NEWEST_STATE {
             // Only the JobManager finds out which path the index names.
             return self.granted_directories();
         }
-        let mut directories = self.state_grants().remove(path).unwrap_or_default();
+        let mut directories = self.state_grants.get(path).cloned().unwrap_or_default();
         directories.extend(self.adopted_directories().filter(|own| path.contains(&format!("/{own}/"))));
         directories
     }
@@ -56,12 +56,12 @@ impl Deployment {
     pub(super) fn grant(&mut self, path: &str, directories: BTreeSet<String>) {
         let current = self.current.as_ref().map(|current| current.from.clone());
         let in_use = [Some(self.next_state()), Some(self.state.clone()), current];
-        let mut grants = self.state_grants();
-        grants.retain(|other, _| other != path && in_use.contains(&Some(SavedState::At(other.clone()))));
+        let mut grants = self.state_grants.clone();
+        grants.retain(|other, _| other != path && in_use.contains(&Some(SavedState::at(other.clone()))));
         if !directories.is_empty() {
             grants.insert(path.to_owned(), directories);
         }
-        self.set_state_grants(grants);
+        self.state_grants = grants;
     }
 
     /// Returns the state to check for a request that has made this record out of `before`. Scope: the deployment's job,
@@ -88,12 +88,12 @@ impl Deployment {
             // It may be from a session cluster, or from an earlier release.
             _ => Ok(match self.next_state() {
                 state if !self.directories_for(&state).is_empty() => None,
-                SavedState::At(path)
+                SavedState::At { path, .. }
                     if !path.contains(&format!("/deployments/{}/", self.state_name(name))) =>
                 {
                     Some(NextState::Recorded(path))
                 }
-                SavedState::At(_) | SavedState::Empty | SavedState::Missing(_) => None,
+                SavedState::At { .. } | SavedState::Empty | SavedState::Missing(_) => None,
             }),
         }
     }
@@ -102,7 +102,7 @@ impl Deployment {
     fn state_of_session_job(&self, view: &View, id: &JobId) -> Result<Option<NextState>, Rejection> {
         let job = view.readable(&JobKey::new(id))?.filter(|job| self.is_stateful() && !job.is_application());
         let Some(job) = job else { return Ok(None) };
-        let mut snapshots = job.snapshots();
+        let mut snapshots = job.snapshots.clone();
         let savepoint = match self.policy.upgrade_mode {
             UpgradeMode::Savepoint => {
                 self.policy.savepoint_dir.clone().or_else(|| snapshots.savepoints.pop()?.path)

@@ -63,7 +63,7 @@ impl Situation<'_> {
     fn state_check(&self, running: Option<(&JobId, &Job)>) -> Option<StateCheck> {
         match (running, self.record.next_state()) {
             (Some((id, job)), _) if self.record.start.is_none() && self.record.is_stateful() => {
-                let mut snapshots = job.snapshots();
+                let mut snapshots = job.snapshots.clone();
                 let checkpoint = snapshots.checkpoint.and_then(|checkpoint| checkpoint.path);
                 let directory =
                     if is_adopted_application(job) { run_directory(id) } else { self.directory() };
@@ -71,12 +71,14 @@ impl Situation<'_> {
                     path: checkpoint.or_else(|| snapshots.savepoints.pop()?.path),
                     is_final: false,
                     writer_dir: Some(format!("{directory}/ha/{id}")),
+                    extra: Default::default(),
                 })
             }
-            (_, SavedState::At(path)) => Some(StateCheck {
+            (_, SavedState::At { path, .. }) => Some(StateCheck {
                 path: (path != NEWEST_STATE).then_some(path),
                 is_final: true,
                 writer_dir: None,
+                extra: Default::default(),
             }),
             (_, SavedState::Empty | SavedState::Missing(_)) => None,
         }

@@ -17,7 +17,7 @@ impl Deployment {
         if live.take_if(|live| *live == through).is_some() {
             through -= 1;
         }
-        let mut entries = self.job_ends();
+        let mut entries = self.job_ends.clone();
         let is_known =
             entries.last().map_or(through == 0, |last| (last.through, last.live) == (through, live));
         if is_known || !self.has_application() {
@@ -25,7 +25,7 @@ impl Deployment {
         }
         // Steady time starts again after a restore from etcd's format.
         entries.retain(|entry| entry.steady_ms <= steady_ms);
-        entries.push(JobEnds { through, live, steady_ms });
+        entries.push(JobEnds { through, live, steady_ms, extra: Default::default() });
         if entries.len() > MAX_ENTRIES {
             // The jobs between an entry's neighbours then count from the later one. So drop the entry whose neighbours'
             // ages have the smallest ratio, which leaves the entries further apart the older they are.
@@ -33,14 +33,13 @@ impl Deployment {
             let closest = (1..MAX_ENTRIES).min_by_key(|index| age_ms(index - 1) * 1000 / age_ms(index + 1));
             entries.remove(closest.unwrap_or(1));
         }
-        self.set_job_ends(entries);
+        self.job_ends = entries;
     }
 
     /// Returns for how long a job has at least been over.
     pub(crate) fn ended_for_ms(&self, job: &str, steady_ms: u64) -> u64 {
         let Some(sequence) = self.sequence_of(job) else { return 0 };
-        let entry =
-            self.job_ends().into_iter().find(|it| sequence <= it.through && it.live != Some(sequence));
+        let entry = self.job_ends.iter().find(|it| sequence <= it.through && it.live != Some(sequence));
         entry.map_or(0, |entry| steady_ms.saturating_sub(entry.steady_ms))
     }
 }

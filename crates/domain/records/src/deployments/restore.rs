@@ -15,8 +15,8 @@ pub fn mark_restored(view: &View, key: &DeploymentKey, now_ms: u64) -> Result<Pl
     };
     let mut record =
         Deployment { restored_at_ms: now_ms, start: None, obstacle_since_ms: 0, ..stored.value.clone() };
-    record.set_restored_at_revision(Some((now_ms, view.revision())));
-    record.set_job_ends(Vec::new());
+    record.restored_at_revision = Some((now_ms, view.revision()));
+    record.job_ends = Vec::new();
     record.note(now_ms, true, "the store was restored from a backup");
     match &mut record.current {
         _ if !stored.is_stateful() => {}
@@ -40,7 +40,7 @@ impl Deployment {
 
     /// True if the attempt has begun since the store was last restored.
     pub(super) fn is_after_restore(&self, attempt: &Attempt) -> bool {
-        match self.restored_at_revision() {
+        match self.restored_at_revision {
             Some((at_ms, revision)) if at_ms == self.restored_at_ms => attempt.epoch > revision,
             // An earlier release has recorded the restore.
             _ => attempt.started_at_ms >= self.restored_at_ms,
@@ -62,8 +62,8 @@ impl Deployment {
         let has_index = self.has_index(last);
         self.state = match &self.state {
             SavedState::Missing(_) if has_index => return,
-            _ if has_index => SavedState::At(NEWEST_STATE.to_owned()),
-            SavedState::At(path) => SavedState::Missing(format!("{RESTORED}, which is {path}")),
+            _ if has_index => SavedState::at(NEWEST_STATE.to_owned()),
+            SavedState::At { path, .. } => SavedState::Missing(format!("{RESTORED}, which is {path}")),
             SavedState::Empty | SavedState::Missing(_) => SavedState::Missing(RESTORED.to_owned()),
         };
     }

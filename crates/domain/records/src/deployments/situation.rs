@@ -57,12 +57,12 @@ impl<'a> Situation<'a> {
             && record.sequence_of(next.job.as_str()) == Some(record.sequence)
             && record.current.as_ref().is_none_or(|current| current.generation < next.generation)
             && record.policy.start_early != Some(false)
-            && job.state_policy().is_stateful == record.is_stateful()
+            && job.state_policy.is_stateful == record.is_stateful()
     }
 
     /// Returns the job's stall, if its owner has found one. [`crate::progress::Judge`] defines when a job is stalled.
     pub(crate) fn stall_of(&self, job: &Job) -> Option<Problem> {
-        job.problems().into_iter().find(|problem| problem.kind == ProblemKind::StalledCheckpoints)
+        job.problems.iter().find(|problem| problem.kind == ProblemKind::StalledCheckpoints).cloned()
     }
 
     /// True if a run has this trigger id, or has had it.
@@ -82,7 +82,7 @@ impl<'a> Situation<'a> {
         let (trigger, id) = ids::next(self.name, self.record)?;
         let mut request = generation.run.admission(trigger, id, self.record.pin_holder(), self.tick);
         let (stated, spec) = (&mut request.submission.stated, &mut request.spec);
-        if let SavedState::At(path) = self.record.next_state() {
+        if let SavedState::At { path, .. } = self.record.next_state() {
             (spec.savepoint_path, spec.restore_mode) = (Some(path), Some(RestoreMode::NoClaim));
             stated.savepoint_path.clone_from(&spec.savepoint_path);
         }
@@ -90,7 +90,7 @@ impl<'a> Situation<'a> {
             OwnerRights::of_generation(self.record, generation).owner().map(Into::into);
         request.readable_state = self.record.directories_for(&self.record.next_state());
         request.managed.state_name =
-            self.record.has_separate_state().then(|| self.record.state_name(self.name));
+            self.record.has_separate_state.then(|| self.record.state_name(self.name));
         if self.record.is_stateful() {
             spec.configuration.entry(RETENTION.0.to_owned()).or_insert_with(|| RETENTION.1.to_owned());
         }
@@ -101,8 +101,8 @@ impl<'a> Situation<'a> {
         request.managed.membership = Some(self.membership(false));
         request.managed.state_policy = self.record.state_policy(StatePolicy::default());
         request.managed.scaling = self.record.next_scaling(&generation.run);
-        request.managed.failed_on = self.record.failed_on();
-        let known = self.record.graph_slots().filter(|(number, _)| *number == generation.number);
+        request.managed.failed_on = self.record.failed_on.clone();
+        let known = self.record.graph_slots.filter(|(number, _)| *number == generation.number);
         request.managed.graph_slots = known.map_or(0, |(_, slots)| slots);
         Ok(request)
     }

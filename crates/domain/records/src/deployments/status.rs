@@ -6,7 +6,7 @@ use utoipa::ToSchema;
 use crate::jobs::NEWEST_STATE;
 use crate::record::{
     Activity, Deployment, Generation, GenerationVerdict, Goal, Job, JobState, Problem, SavedState, StartFrom,
-    UpgradeMode,
+    UpgradeMode, WaitReason,
 };
 
 /// What a deployment is doing.
@@ -175,7 +175,7 @@ impl Deployment {
     /// Returns the state that the next job starts from, unless the current one leaves another.
     pub(super) fn next_state(&self) -> SavedState {
         match &self.start {
-            Some((_, StartFrom::Savepoint(path))) => SavedState::At(path.clone()),
+            Some((_, StartFrom::Savepoint(path))) => SavedState::at(path.clone()),
             Some((_, StartFrom::Adopt(job))) => {
                 SavedState::Missing(format!("the adopted job {job} has left no checkpoint or savepoint"))
             }
@@ -250,8 +250,10 @@ impl SavedState {
     pub(super) fn describe(&self) -> String {
         match self {
             Self::Empty => "empty state".to_owned(),
-            Self::At(path) if path == NEWEST_STATE => "the newest state in its state directory".to_owned(),
-            Self::At(path) => path.clone(),
+            Self::At { path, .. } if path == NEWEST_STATE => {
+                "the newest state in its state directory".to_owned()
+            }
+            Self::At { path, .. } => path.clone(),
             Self::Missing(reason) => format!("a state that you must name, because {reason}"),
         }
     }
@@ -264,5 +266,10 @@ impl Job {
             return self.waiting.as_deref();
         }
         self.last_failure.as_ref().map(|exit| exit.text.as_str()).filter(|text| !text.is_empty())
+    }
+
+    /// Like [`Self::wait_or_failure`], with a wait reason in its wording for users.
+    pub fn wait_or_failure_message(&self) -> Option<String> {
+        self.waiting.as_ref().map(WaitReason::message).or_else(|| self.wait_or_failure().map(str::to_owned))
     }
 }

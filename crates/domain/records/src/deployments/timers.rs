@@ -59,7 +59,8 @@ impl Timers {
     /// Reads the timers of a deployment, whose current job is `job`.
     pub(crate) fn of(record: &Deployment, job: Option<&Job>, tick: &Tick) -> Self {
         let now = Moment(tick.steady_ms.map_or(tick.now_ms, |steady_ms| steady_ms + ORIGIN_MS));
-        let mut timers = Self { now, date_ms: tick.now_ms, starts: tick.steady_ms.map(|_| record.timers()) };
+        let mut timers =
+            Self { now, date_ms: tick.now_ms, starts: tick.steady_ms.map(|_| record.timers.clone()) };
         for (date_ms, credit_ms) in timers.dates(record, job) {
             timers.start(date_ms, credit_ms);
         }
@@ -108,12 +109,12 @@ impl Timers {
             self.start(date_ms, credit_ms);
             kept.insert(date_ms, self.since(date_ms).0);
         }
-        record.set_timers(kept);
+        record.timers = kept;
     }
 
     /// Lists the dates from which something is timed, each with its credit for [`Self::start`].
     fn dates(&self, record: &Deployment, job: Option<&Job>) -> Vec<(u64, u64)> {
-        let (snapshots, policy) = (job.map(Job::snapshots).unwrap_or_default(), &record.policy);
+        let (snapshots, policy) = (job.map(|job| job.snapshots.clone()).unwrap_or_default(), &record.policy);
         let mut observed = Vec::from_iter(record.health.down_since_ms);
         if let Some(current) = &record.current {
             observed.extend([current.admitted_at_ms, current.activity_since_ms]);
@@ -132,8 +133,10 @@ impl Timers {
         let restarts = record.health.recent.times_ms().iter().copied();
         dates.extend(restarts.chain(last_savepoints).map(|date_ms| (date_ms, u64::MAX)));
 
-        let problems =
-            job.filter(|_| policy.restart_after_stall.is_some()).map(Job::problems).unwrap_or_default();
+        let problems = job
+            .filter(|_| policy.restart_after_stall.is_some())
+            .map(|job| job.problems.clone())
+            .unwrap_or_default();
         if let Some(stall) = problems.iter().find(|problem| problem.kind == ProblemKind::StalledCheckpoints) {
             // The job's owner has itself observed that much before it has reported the stall.
             let default_ms = snapshots.interval_ms.unwrap_or(0).saturating_mul(3).max(MIN_STALL_MS);
@@ -149,7 +152,7 @@ impl Timers {
 
 /// Returns the dates of the last savepoint that was requested, and of the last one that was taken.
 pub(super) fn last_savepoints(record: &Deployment, job: Option<&Job>) -> impl Iterator<Item = u64> + use<> {
-    let requests = job.map(|job| job.snapshots().requests).unwrap_or_default();
+    let requests = job.map(|job| &job.snapshots.requests[..]).unwrap_or_default();
     let tried = requests.iter().rfind(|request| request.action == SnapshotAction::Savepoint);
     let taken = record.savepoints.last();
     tried.map(|request| request.requested_at).into_iter().chain(taken.map(|savepoint| savepoint.taken_at))

@@ -86,7 +86,7 @@ impl DeploymentPolicy {
 
 /// Returns the options of a generation's runs, with the labels that name the deployment and the generation.
 pub(super) fn labelled(run: &RunTemplate, name: &str, generation: u32) -> RunOptions {
-    let mut options = run.options.clone();
+    let mut options = run.options.known.clone();
     options
         .labels
         .extend([(DEPLOYMENT_LABEL.into(), name.into()), ("generation".into(), generation.to_string())]);
@@ -144,7 +144,7 @@ pub(super) fn lacks_checkpoints(
     }
     let job = record.job().and_then(|job| view.readable(&JobKey::new(job)).ok()?);
     let job = job.filter(|job| !job.spec.configuration.contains_key(INTERVAL_KEY));
-    match job.and_then(|job| job.snapshots().interval_ms) {
+    match job.and_then(|job| job.snapshots.interval_ms) {
         Some(0) => Some(format!("the deployment's job takes no checkpoints, so {WITHOUT_CHECKPOINTS}")),
         Some(_) => None,
         None => Some(format!(
@@ -155,9 +155,9 @@ pub(super) fn lacks_checkpoints(
 
 /// Returns why a deployment cannot take over the job of a run.
 pub(super) fn not_adoptable(job: &Job) -> Option<String> {
-    if let Some(member) = job.membership() {
+    if let Some(member) = &job.membership {
         return Some(format!("it belongs to deployment {}", member.deployment));
     }
-    let is_tracked = job.snapshots().interval_ms.is_some() && !job.state.is_terminal();
+    let is_tracked = job.snapshots.interval_ms.is_some() && !job.state.is_terminal();
     (!is_tracked).then(|| "it is not running on Flink".to_owned())
 }

@@ -43,7 +43,7 @@ pub fn set_fence(
         false => owned.packages_in_use(view, job)?,
     };
     let is_leased = fence.witnesses.is_empty();
-    owned.owner.value.set_fence((!is_leased).then(|| fence.clone()));
+    owned.owner.value.fence = (!is_leased).then(|| fence.clone());
     Ok(txn
         .if_unchanged(&owned.owner_key, &read)
         .if_created_at(&NodeKey::new(&me.node), me.incarnation)
@@ -71,11 +71,11 @@ pub fn declare_dead(view: &View, job: &JobId, read: &Stored<JobOwner>) -> Result
 /// the owner's next fence removes it. Scope: the job.
 pub fn note_stranded(view: &View, job: &JobId, read: &Stored<JobOwner>, moves_at_ms: u64) -> Plan<()> {
     let key = JobOwnerKey::new(job);
-    if crate::mod_revision(view, &key) != read.mod_revision || read.fence().is_none() {
+    if crate::mod_revision(view, &key) != read.mod_revision || read.fence.is_none() {
         return Plan::already(());
     }
     let mut owner = read.value.clone();
-    owner.set_fence(read.fence().map(|fence| Fence { moves_at_ms: Some(moves_at_ms), ..fence }));
+    owner.fence = read.fence.clone().map(|fence| Fence { moves_at_ms: Some(moves_at_ms), ..fence });
     TxnBuilder::new().if_unchanged(&key, read).put(&key, &owner).returning(())
 }
 

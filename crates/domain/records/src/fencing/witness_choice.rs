@@ -15,7 +15,13 @@ const DEPARTED_MS: u64 = 600_000;
 /// Chooses the witnesses among the registered processes, which are ordered by name. Returns `None` if no dispatcher is
 /// registered.
 pub fn witnesses<'a>(nodes: impl Iterator<Item = &'a Node>) -> Option<Vec<Witness>> {
-    let of = |node: &Node| Some(Witness { id: node.witness_id()?.to_owned(), url: node.rest_url()? });
+    let of = |node: &Node| {
+        Some(Witness {
+            id: node.witness_id.as_deref()?.to_owned(),
+            url: node.rest_url()?,
+            extra: Default::default(),
+        })
+    };
     let mut dispatchers = nodes.filter(|node| node.is_dispatcher()).peekable();
     dispatchers.peek()?;
     let mut all = dispatchers.filter_map(of).collect();

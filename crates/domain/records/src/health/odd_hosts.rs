@@ -19,8 +19,7 @@ pub fn odd_hosts(observed: &Observed, view: &View) -> Result<Vec<Reason>, Reject
     let has_java = live.iter().any(|(_, node)| node.java.is_some());
     let faults = live.iter().flat_map(|(NodeKey { node: name }, node)| {
         let role = node.noun();
-        let faults =
-            node.faults().into_iter().filter(move |(fault, _)| has_java || fault != Fault::JAVA.as_str());
+        let faults = node.faults.iter().filter(move |(fault, _)| has_java || *fault != Fault::JAVA.as_str());
         faults.map(move |(_, text)| (name.clone(), format!("{role} {name} {text}")))
     });
     let replicas = observed.replicas.iter().map(|replica| ("replica", &replica.name, &replica.version));

@@ -16,7 +16,7 @@ pub fn overloaded(observed: &Observed, view: Option<&View>) -> Result<Vec<Reason
     });
     let live = view.map(View::all::<NodeKey>).transpose()?.unwrap_or_default();
     let dispatchers = live.iter().filter_map(|(key, node)| {
-        Some(describe("dispatcher", &key.node, node.rejected_work()?, "add a dispatcher"))
+        Some(describe("dispatcher", &key.node, node.rejected_work.as_deref()?, "add a dispatcher"))
     });
     Ok(bounded(ReasonKind::Overloaded, replicas.chain(dispatchers), "processes are overloaded"))
 }

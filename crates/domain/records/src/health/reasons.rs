@@ -100,7 +100,8 @@ pub(super) fn of_nodes(observed: &Observed, view: &View) -> Result<Vec<Reason>, 
         reasons.push(general(ReasonKind::NotRegistered, text.to_owned()));
     }
     let full = live.iter().filter_map(|(key, node)| {
-        let text = format!("node {} cannot store packages or output: {}", key.node, node.disk_problem()?);
+        let text =
+            format!("node {} cannot store packages or output: {}", key.node, node.disk_problem.as_deref()?);
         Some((key.node.clone(), text))
     });
     reasons.extend(bounded(ReasonKind::NodeDiskFull, full, "nodes have a full disk"));

@@ -62,7 +62,7 @@ fn live(observed: &Observed, view: &View) -> Result<Vec<Process>, Rejection> {
 }
 
 fn published(node: &Node) -> Settings {
-    let mut settings = node.settings();
+    let mut settings = node.settings.clone();
     settings.values.extend(node.single_enable.map(|value| (SINGLE_ENABLE.to_owned(), value.to_string())));
     settings
 }
@@ -72,7 +72,7 @@ fn left(view: &View) -> Result<Vec<Process>, Rejection> {
         return Ok(Vec::new());
     }
     let all = departed(view)?.into_iter();
-    Ok(all.map(|(name, seen)| Process { role: "process", name, settings: seen.settings() }).collect())
+    Ok(all.map(|(name, seen)| Process { role: "process", name, settings: seen.settings.clone() }).collect())
 }
 
 /// Returns the name of each odd process, with a line that explains it.

@@ -2,18 +2,24 @@
 
 use super::AttemptOutcome;
 use crate::record::jobs::log::AttemptEnd;
-use crate::record::{Attempt, Exit, ExitClass, Job, JobRole, JobState, Placed, error_line};
+use crate::record::{Attempt, Exit, ExitClass, Job, JobKind, JobState, Placed, error_line};
 
 /// The maximum length of a stored reason or cause, in bytes.
 const MAX_TEXT_BYTES: usize = 300;
 
 impl AttemptEnd {
     pub(crate) fn bare(outcome: AttemptOutcome) -> Self {
-        Self { outcome, code: None, signal: None, text: String::new() }
+        Self {
+            outcome: outcome.into(),
+            code: None,
+            signal: None,
+            text: String::new(),
+            extra: Default::default(),
+        }
     }
 
     pub(crate) fn of_exit(outcome: AttemptOutcome, exit: &Exit) -> Self {
-        Self { outcome, code: exit.code, signal: exit.signal, text: one_line(&key_line(exit)) }
+        Self { code: exit.code, signal: exit.signal, text: one_line(&key_line(exit)), ..Self::bare(outcome) }
     }
 
     /// Returns how `attempt` ended, or `None` if the record does not show that it has.
@@ -51,7 +57,7 @@ impl AttemptEnd {
         // Every attempt so far has failed, or the job is in the backoff that only a failure starts.
         let has_failed = job.failures == attempt.number || (is_latest_write && job.pause_ms.is_some());
         // Only an attempt that ran main() can have an exit status.
-        let ran_main = job.role() != JobRole::SessionJob && !attempt.not_started;
+        let ran_main = job.kind != JobKind::SessionJob && !attempt.not_started;
         match (&job.last_failure, &job.waiting) {
             (Some(exit), _) if has_failed && ran_main => Self::of_exit(AttemptOutcome::Failed, exit),
             // The owner stopped the attempt, such as for a drain, and stored the reason.

@@ -6,7 +6,9 @@
 use super::AttemptOutcome;
 use super::attempt_end::{led_to, one_line};
 use crate::record::jobs::log::{AttemptEnd, Entry, Log};
+use crate::record::jobs::wait_reason::fingerprint;
 use crate::record::{Attempt, Job, Placed};
+use crate::stored::UnknownFields;
 
 /// The number of entries that a log keeps from its start.
 const KEPT_FIRST: usize = 16;
@@ -51,18 +53,18 @@ pub(crate) fn end_of(job: &Job, attempt: &Attempt) -> Option<(u64, AttemptEnd)> 
 impl Log {
     /// Returns the whole log of a job.
     pub(super) fn of(job: &Job) -> Self {
-        job.stored_log().catch_up(job, 0, 0)
+        job.history.clone().catch_up(job, 0, 0)
     }
 
     /// Adds what writers of earlier releases left unrecorded. They do not say when a wait began.
     fn before_write(before: &Job, now_ms: u64) -> Self {
-        before.stored_log().catch_up(before, now_ms, 0)
+        before.history.clone().catch_up(before, now_ms, 0)
     }
 
     fn store(self, after: &mut Job, now_ms: u64) {
         let log = self.catch_up(after, now_ms, now_ms);
         if log.entries != Self::of(after).entries {
-            after.set_stored_log(log);
+            after.history = log;
         }
     }
 
@@ -105,7 +107,11 @@ impl Log {
     fn place(&mut self, placed: &Placed) {
         let fingerprint = fingerprint(placed.node.bytes().chain(placed.at_ms.to_le_bytes()));
         if self.placed.replace(fingerprint) != Some(fingerprint) {
-            self.entries.push(Entry::Place { at: placed.at_ms, node: placed.node.clone() });
+            self.entries.push(Entry::Place {
+                at: placed.at_ms,
+                node: placed.node.clone(),
+                extra: UnknownFields::NONE,
+            });
         }
     }
 
@@ -124,13 +130,14 @@ impl Log {
             attempt: attempt.number,
             node: attempt.owner.node.clone(),
             epoch: attempt.epoch,
+            extra: UnknownFields::NONE,
         });
     }
 
     fn create(&mut self, at: Option<u64>) {
         if let Some(at) = at.filter(|_| !self.created) {
             self.created = true;
-            self.entries.push(Entry::Create { at });
+            self.entries.push(Entry::Create { at, extra: UnknownFields::NONE });
         }
     }
 
@@ -142,6 +149,7 @@ impl Log {
                 attempt: attempt.number,
                 node: attempt.owner.node.clone(),
                 how,
+                extra: UnknownFields::NONE,
             });
         }
     }
@@ -149,7 +157,7 @@ impl Log {
     fn wait(&mut self, reason: Option<&str>, at: u64) {
         let previous = std::mem::replace(&mut self.waiting, reason.map(wait_fingerprint));
         if let Some(reason) = reason.filter(|_| previous != self.waiting) {
-            self.entries.push(Entry::Wait { at, reason: one_line(reason) });
+            self.entries.push(Entry::Wait { at, reason: one_line(reason), extra: UnknownFields::NONE });
         }
     }
 
@@ -168,7 +176,23 @@ fn wait_fingerprint(reason: &str) -> u32 {
     fingerprint(reason.bytes().filter(|byte| !byte.is_ascii_digit()))
 }
 
-/// FNV-1a. The result is stored, so the function must not change.
-fn fingerprint(bytes: impl Iterator<Item = u8>) -> u32 {
-    bytes.fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::record::WaitReason;
+
+    #[test]
+    fn an_event_of_a_later_release_stays_in_a_growing_log() {
+        let mut stored: Value =
+            serde_json::from_str(include_str!("../../testdata/job-with-history.json")).unwrap();
+        let event = json!({ "preempt": { "at": 1 } });
+        stored["history"] = json!({ "entries": [event] });
+        let before: Job = serde_json::from_value(stored).unwrap();
+        let mut after = Job { waiting: Some(WaitReason::other("another reason")), ..before.clone() };
+        record(&before, &mut after, 20);
+        assert_ne!(after.history, before.history);
+        assert_eq!(json!(after.history)["entries"][0], event);
+    }
 }

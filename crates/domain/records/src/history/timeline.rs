@@ -6,7 +6,7 @@ use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, JobRepeatKey};
 use crate::names::JobId;
 use crate::ownership::Owned as _;
 use crate::record::jobs::log::{AttemptEnd, Entry, Log};
-use crate::record::{Attempt, Engine, Exit, ExitClass, Job, JobState, Repeats, display_wait_reason};
+use crate::record::{Attempt, Engine, Exit, ExitClass, Job, JobState, Repeats, WaitReason};
 use crate::rejection::Rejection;
 use crate::view::{Scope, View};
 
@@ -24,7 +24,7 @@ pub fn timeline(view: &View, id: &JobId) -> Result<Option<Timeline>, Rejection> 
     for entry in &log.entries {
         push_entry(&mut events, &job, entry);
     }
-    if let Some(text) = job.warning() {
+    if let Some(text) = job.warning.as_deref() {
         let first_start = events.iter().position(|event| event.kind == EventKind::Started);
         let warning = Event::new(0, EventKind::Warning, format!("warning: {text}"));
         events.insert(first_start.map_or(events.len(), |index| index + 1), warning);
@@ -64,9 +64,10 @@ impl Event {
 }
 
 fn accepted(job: &Job) -> Event {
-    let dispatcher = job.accepted_by().map(str::to_owned);
+    let dispatcher = job.accepted_by.clone();
     let by = dispatcher.as_ref().map(|name| format!(" by dispatcher {name}")).unwrap_or_default();
-    let started_by = job.started_by().map(|user| format!(", started by user {user}")).unwrap_or_default();
+    let started_by =
+        job.started_by.as_deref().map(|user| format!(", started by user {user}")).unwrap_or_default();
     let text = format!("accepted{by}{}{started_by}", from_user(job.created_by()));
     Event { node: dispatcher, ..Event::new(job.admitted_at_ms, EventKind::Accepted, text) }
 }
@@ -86,11 +87,13 @@ fn from_user(user: Option<&str>) -> String {
 
 fn push_entry(events: &mut Vec<Event>, job: &Job, entry: &Entry) {
     let event = match entry {
-        Entry::Wait { at, reason } => Event::new(*at, EventKind::Waiting, display_wait_reason(reason)),
-        Entry::Place { at, node } => {
+        Entry::Wait { at, reason, .. } => {
+            Event::new(*at, EventKind::Waiting, WaitReason::from_stored_text(reason).message())
+        }
+        Entry::Place { at, node, .. } => {
             Event::new(*at, EventKind::Placed, format!("placed on node {node}")).on(node, None)
         }
-        Entry::Start { at, attempt, node, epoch } => {
+        Entry::Start { at, attempt, node, epoch, .. } => {
             // The new owner of a job that its Flink cluster already has needs no packages.
             let is_takeover = job.spec.engine == Engine::Flink
                 && job.attempts.iter().any(|known| known.number == *attempt && known.not_started);
@@ -103,11 +106,11 @@ fn push_entry(events: &mut Vec<Event>, job: &Job, entry: &Entry) {
             let text = format!("attempt {attempt} started on node {node} with epoch {epoch}{note}");
             Event::new(*at, EventKind::Started, text).on(node, Some(*attempt))
         }
-        Entry::Create { at } => {
+        Entry::Create { at, .. } => {
             Event::new(*at, EventKind::Created, "the job started successfully".to_owned())
         }
-        Entry::End { at, attempt, node, how } => {
-            let verb = match how.outcome {
+        Entry::End { at, attempt, node, how, .. } => {
+            let verb = match *how.outcome {
                 AttemptOutcome::Finished => "finished",
                 AttemptOutcome::Failed => "failed",
                 AttemptOutcome::Canceled => "was cancelled",
@@ -127,12 +130,12 @@ fn push_entry(events: &mut Vec<Event>, job: &Job, entry: &Entry) {
 
 /// Explains the end of an attempt on `node`. A successful attempt needs no explanation.
 fn cause(how: &AttemptEnd, node: &str) -> Option<String> {
-    let text = match how.outcome {
+    let text = match *how.outcome {
         AttemptOutcome::Running | AttemptOutcome::Finished => return None,
         AttemptOutcome::Lost => format!("node {node} died or lost its lease"),
         AttemptOutcome::Unknown => "the cause is not recorded".to_owned(),
         AttemptOutcome::Stopped if how.text.is_empty() => format!("node {node} released the job"),
-        AttemptOutcome::Stopped => display_wait_reason(&how.text),
+        AttemptOutcome::Stopped => WaitReason::from_stored_text(&how.text).message(),
         AttemptOutcome::Failed | AttemptOutcome::Canceled => how.describe(),
     };
     Some(text).filter(|text| !text.is_empty())
@@ -175,11 +178,11 @@ fn summarize(job: &Job, log: &Log, attempt: &Attempt, epoch: Option<i64>) -> Att
         epoch: attempt.epoch,
         started: attempt.started_at_ms,
         ended: (at > 0).then_some(at.max(attempt.started_at_ms)),
-        outcome: how.outcome,
+        outcome: *how.outcome,
         exit_code: how.code,
         signal: how.signal,
         cause: cause(&how, &attempt.owner.node),
-        usage: job.usage().remove(&attempt.number).unwrap_or_default(),
+        usage: job.usage.get(&attempt.number).map(|usage| usage.known).unwrap_or_default(),
     }
 }
 

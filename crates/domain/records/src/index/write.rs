@@ -12,22 +12,25 @@ use crate::keys::{
 use crate::names::{JobId, TriggerId};
 use crate::ownership::Owned as _;
 use crate::plan::TxnBuilder;
-use crate::record::{IndexEntry, Job, JobRole, Phase, Run};
+use crate::record::{IndexEntry, Job, JobKind, Phase, Run};
 
 /// Returns the facets under which a job is listed.
 pub fn facets(job: &Job) -> BTreeSet<Facet> {
     let nodes = job.attempts.iter().map(|attempt| Facet::Node(attempt.owner.node.clone()));
     // Each upgrade ends several TaskManagers, which would crowd out the runs.
-    if job.role().is_auxiliary() {
+    if job.kind.is_auxiliary() {
         return nodes.collect();
     }
     let mut facets = BTreeSet::from([Facet::All, Facet::state(job.state)]);
     facets.extend(job.labels().into_iter().map(|(name, value)| Facet::Label(name, value)));
     facets.extend(
-        job.created_by().into_iter().chain(job.started_by()).map(|user| Facet::Submitter(user.to_owned())),
+        job.created_by()
+            .into_iter()
+            .chain(job.started_by.as_deref())
+            .map(|user| Facet::Submitter(user.to_owned())),
     );
     facets.extend(nodes);
-    facets.extend((job.role() == JobRole::SessionJob).then(|| Facet::ended_on_flink(job.state)));
+    facets.extend((job.kind == JobKind::SessionJob).then(|| Facet::ended_on_flink(job.state)));
     facets
 }
 

@@ -17,7 +17,7 @@ pub(super) fn jobs(view: &View, found: &mut Findings) -> Result<(), Rejection> {
     }
     for (key, job) in view.all::<JobKey>()? {
         let Some(member) =
-            job.membership().filter(|_| !job.state.is_terminal() && !job.role().holds_job_back())
+            job.membership.as_ref().filter(|_| !job.state.is_terminal() && !job.kind.holds_job_back())
         else {
             continue;
         };

@@ -6,7 +6,7 @@ use super::Findings;
 use crate::jobs::is_kept;
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, NodeKey, PackageKey, PinKey, UseKey};
 use crate::nodes;
-use crate::record::{Attempt, Job, JobRole, NodeRef, OnLostStore, PackageRef, PackageState, Resources};
+use crate::record::{Attempt, Job, JobKind, NodeRef, OnLostStore, PackageRef, PackageState, Resources};
 use crate::rejection::Rejection;
 use crate::view::View;
 
@@ -78,7 +78,7 @@ pub(super) fn owners(view: &View, found: &mut Findings) -> Result<(), Rejection>
             found.note(&key, "has no lease, but its job has no kept attempt in this epoch");
         }
         let node = or_skip!(view.get(&NodeKey::new(&owner.node)));
-        let lease = owner.fence().map_or(owner.lease, |fence| fence.lease);
+        let lease = owner.fence.as_ref().map_or(owner.lease, |fence| fence.lease);
         let is_consistent = match node.filter(|node| node.create_revision == owner.incarnation) {
             Some(node) => node.lease == lease,
             // Only a process on the same work directory can reattach to the attempt.
@@ -122,13 +122,13 @@ pub(super) fn cancels(view: &View, found: &mut Findings) -> Result<(), Rejection
 pub(super) fn slots(view: &View, found: &mut Findings) -> Result<(), Rejection> {
     let mut owned: BTreeMap<String, Resources> = BTreeMap::new();
     for (key, owner) in view.all::<JobOwnerKey>()? {
-        let node_ref = NodeRef { node: owner.node.clone(), incarnation: owner.incarnation };
+        let node_ref = NodeRef::new(owner.node.clone(), owner.incarnation);
         // A job of an earlier incarnation counts only once the current one has resumed it.
         let counts = nodes::is_alive(view, &node_ref)?;
         if let Some(job) = or_skip!(view.get(&JobKey::new(&key.job))).filter(|_| counts) {
             // A JobManager takes over the capacity of its standby, which then leaves the node.
-            if let JobRole::Standby(application) = job.role()
-                && or_skip!(view.get(&JobOwnerKey::new(&application)))
+            if let JobKind::Standby(standby) = &job.kind
+                && or_skip!(view.get(&JobOwnerKey::new(&standby.application)))
                     .is_some_and(|leader| leader.node == owner.node)
             {
                 continue;
@@ -177,7 +177,7 @@ pub(super) fn attempts(view: &View, found: &mut Findings) -> Result<(), Rejectio
 pub(super) fn uses(view: &View, found: &mut Findings) -> Result<(), Rejection> {
     for (key, owner) in view.all::<JobOwnerKey>()? {
         let Some(job) = or_skip!(view.get(&JobKey::new(&key.job))) else { continue };
-        let node_ref = NodeRef { node: owner.node.clone(), incarnation: owner.incarnation };
+        let node_ref = NodeRef::new(owner.node.clone(), owner.incarnation);
         let runs_here = |last: &Attempt| last.epoch == owner.create_revision && !last.not_started;
         let is_started = job.attempts.last().is_some_and(runs_here);
         if !is_started || !nodes::is_alive(view, &node_ref)? {

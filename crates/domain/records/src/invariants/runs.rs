@@ -11,7 +11,7 @@ pub(super) fn one_job(view: &View, found: &mut Findings) -> Result<(), Rejection
     for (key, job) in view.all::<JobKey>()? {
         let run = or_skip!(view.get(&RunKey::new(&job.trigger)));
         let other = run.filter(|run| {
-            !job.role().is_auxiliary() && run.job != key.job && job.create_revision >= run.create_revision
+            !job.kind.is_auxiliary() && run.job != key.job && job.create_revision >= run.create_revision
         });
         if let Some(run) = other {
             found.note(&key, format!("run {} also created job {}", job.trigger, run.job));

@@ -105,7 +105,7 @@ impl Screen {
         }
         let run = self.runs.get(&id_of(&self.hasher, RunKey::new(&job.trigger).encode().as_bytes()));
         let is_its_runs =
-            run.is_none_or(|run| run.job == self.hasher.hash_one(&key.job)) || job.role().is_auxiliary();
+            run.is_none_or(|run| run.job == self.hasher.hash_one(&key.job)) || job.kind.is_auxiliary();
         is_its_runs && jobs::has_ended_soundly(&job) && mod_revision(owners, &JobOwnerKey::new(&key.job)) == 0
     }
 

@@ -81,7 +81,7 @@ fn is_since_last_start(savepoint: &StateSnapshot, tracking: &Tracking) -> bool {
 
 /// Returns the state that a job continues from after a restart of this kind.
 pub fn continuation(job: &Job, restart: Restart) -> Continuation {
-    let (snapshots, tracking) = (job.snapshots(), job.tracking());
+    let (snapshots, tracking) = (job.snapshots.clone(), job.tracking.clone());
     let lost = |reason: &str| Continuation::Lost(reason.to_owned());
     let (newest, has_checkpointing) = (newest(&snapshots, &tracking), snapshots.interval_ms != Some(0));
     match (restart, newest) {
@@ -172,25 +172,26 @@ impl Job {
 
     /// True if a stop was sent to Flink, and has no recorded result.
     pub fn has_unsettled_stop(&self) -> bool {
-        self.snapshots()
+        self.snapshots
             .pending()
             .is_some_and(|request| request.action == SnapshotAction::Stop && request.started)
     }
 
     /// True for a streaming job of a stateful deployment.
     pub fn keeps_state(&self) -> bool {
-        self.state_policy().is_stateful && !self.tracking().backend.is_some_and(|backend| backend.is_batch)
+        self.state_policy.is_stateful
+            && !self.tracking.backend.as_ref().is_some_and(|backend| backend.is_batch)
     }
 
     /// True if Flink may have restarted the job from older state just before a savepoint, so that the savepoint counts
     /// only after a check with fresh statistics.
     pub fn must_verify_savepoints(&self) -> bool {
-        self.keeps_state() && self.snapshots().interval_ms == Some(0)
+        self.keeps_state() && self.snapshots.interval_ms == Some(0)
     }
 
     /// Returns how an application ends whose next JobManager must not recover it.
     pub fn instead_of_recovery(&self) -> Option<(JobState, Exit)> {
-        if self.snapshots().stopped {
+        if self.snapshots.stopped {
             return Some((JobState::Finished, Exit::default()));
         }
         // After an interrupted stop, the next JobManager only looks for the savepoint.

@@ -13,7 +13,7 @@ use crate::history;
 use crate::keys::{DeadTaskManagerKey, JobCancelKey, JobKey, JobOwnerKey, NodeKey};
 use crate::names::JobId;
 use crate::plan::{Plan, TxnBuilder};
-use crate::record::{ExitClass, IndexEntry, Job, JobRole, JobState, NodeRef, Placed};
+use crate::record::{ExitClass, IndexEntry, Job, JobKind, JobState, NodeRef, Placed, WaitReason};
 use crate::rejection::Rejection;
 use crate::time::Now;
 use crate::view::View;
@@ -126,13 +126,13 @@ pub(crate) fn drive_on(view: &View, fleet: &mut Fleet, request: &Drive, now: Now
 /// True if a dispatcher is to end a job without an owner for its time limit. A job that a Flink cluster may have gets
 /// an owner, which cancels it there.
 pub(super) fn is_out_of_time(job: &Job, now: Now) -> bool {
-    job.role() != JobRole::SessionJob && job.time_limit(now).is_some_and(|end| end.has_passed(now))
+    job.kind != JobKind::SessionJob && job.time_limit(now).is_some_and(|end| end.has_passed(now))
 }
 
 /// Fails a job that lost its owner after main() had started, and that may not start again.
 fn owner_lost(found: &Job, request: &Drive) -> Ending {
     let on = found.attempts.last().map_or_else(String::new, |attempt| format!(" {}", attempt.owner.node));
-    let text = match found.waiting.as_ref().filter(|_| found.ended_cleanly()) {
+    let text = match found.waiting.as_deref().filter(|_| found.ended_cleanly()) {
         Some(reason) => {
             format!("main() was stopped: {reason}; restart-strategy none starts main() at most once")
         }
@@ -150,7 +150,12 @@ pub(super) fn place_step(id: &JobId, found: &Stored<Job>, node: NodeRef, now_ms:
     if is_placed_on(found, &node) {
         return Step::already(Driven::Placed(node));
     }
-    let placed = Placed { node: node.node.clone(), incarnation: node.incarnation, at_ms: now_ms };
+    let placed = Placed {
+        node: node.node.clone(),
+        incarnation: node.incarnation,
+        at_ms: now_ms,
+        extra: Default::default(),
+    };
     let mut record = Job { placed: Some(placed), waiting: None, ..between_attempts(found) };
     // Only nodes that failed to start the job are left. Clear the list, so that each is tried again.
     if record.unfit.contains(&node) {
@@ -162,10 +167,10 @@ pub(super) fn place_step(id: &JobId, found: &Stored<Job>, node: NodeRef, now_ms:
 }
 
 /// Takes a job off its node, if it is placed, and records why it waits.
-pub(crate) fn wait_step(id: &JobId, found: &Stored<Job>, reason: String, now_ms: u64) -> Step {
+pub(crate) fn wait_step(id: &JobId, found: &Stored<Job>, reason: WaitReason, now_ms: u64) -> Step {
     let record = Job { placed: None, waiting: Some(reason.clone()), ..between_attempts(found) };
     let writes = if record == found.value { TxnBuilder::new() } else { rewrite(id, found, record, now_ms) };
-    Step { driven: Driven::Waiting(reason), writes }
+    Step { driven: Driven::Waiting(reason.to_string()), writes }
 }
 
 /// Returns the record of a job whose restart delay has passed.
@@ -178,11 +183,11 @@ fn rewrite(id: &JobId, found: &Stored<Job>, mut record: Job, now_ms: u64) -> Txn
     history::record(&found.value, &mut record, now_ms);
     let mut txn = TxnBuilder::new().if_absent(&JobOwnerKey::new(id)).if_absent(&JobCancelKey::new(id));
     // A job without an owner has no process (P5), so its JobManager need not wait for missed heartbeats.
-    if found.role() == JobRole::TaskManager
+    if found.kind.is_task_manager()
         && found.attempt > 0
         && let Some(own) = found.task_manager()
     {
-        let key = DeadTaskManagerKey { application: own.application, number: own.number };
+        let key = DeadTaskManagerKey { application: own.application.clone(), number: own.number };
         txn = txn.put(&key, &IndexEntry::default());
     }
     txn.if_unchanged(&JobKey::new(id), found).put_job(id, Some(&found.value), &record)

@@ -7,20 +7,20 @@ use kv_types::Revision;
 use super::owner::update;
 use crate::names::JobId;
 use crate::plan::Plan;
-use crate::record::{Exit, Job, JobRole, JobState, Problem};
+use crate::record::{Exit, Job, JobKind, JobState, Problem, WaitReason};
 use crate::rejection::Rejection;
 use crate::view::View;
 
 impl Job {
     /// The job's parallelism, or `None` if Flink's own `parallelism.default` applies.
     pub fn parallelism(&self) -> Option<u32> {
-        (!self.uses_flinks_parallelism()).then_some(self.spec.parallelism)
+        (!self.uses_flinks_parallelism).then_some(self.spec.parallelism)
     }
 
     /// The failure of a main() that had already submitted its job to a Flink cluster. The job is not cancelled, but its
     /// run has failed.
     pub fn main_failure(&self) -> Option<&Exit> {
-        self.last_failure.as_ref().filter(|_| self.role() == JobRole::SessionJob)
+        self.last_failure.as_ref().filter(|_| self.kind == JobKind::SessionJob)
     }
 }
 
@@ -33,7 +33,7 @@ pub fn main_ended(
     failure: Option<&Exit>,
 ) -> Result<Plan<()>, Rejection> {
     update(view, job, epoch, 0, |record| {
-        record.set_main_pending(false);
+        record.is_main_pending = false;
         record.last_failure = record.last_failure.take().or_else(|| failure.cloned());
     })
 }
@@ -45,14 +45,14 @@ pub fn report_health_at(
     job: &JobId,
     epoch: Revision,
     is_restarting: bool,
-    waiting: Option<&str>,
+    waiting: Option<&WaitReason>,
     now_ms: u64,
 ) -> Result<Plan<()>, Rejection> {
     update(view, job, epoch, now_ms, |record| {
         if matches!(record.state, JobState::Running | JobState::Restarting) {
             record.state = if is_restarting { JobState::Restarting } else { JobState::Running };
         }
-        record.waiting = waiting.map(Into::into);
+        record.waiting = waiting.cloned();
     })
 }
 
@@ -63,5 +63,5 @@ pub fn report_problems(
     epoch: Revision,
     problems: &[Problem],
 ) -> Result<Plan<()>, Rejection> {
-    update(view, job, epoch, 0, |record| record.set_problems(problems.to_vec()))
+    update(view, job, epoch, 0, |record| record.problems = problems.to_vec())
 }

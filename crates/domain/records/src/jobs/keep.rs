@@ -37,7 +37,7 @@ pub fn on_lost_store(
 
 /// True for the owner key of a kept job whose attempt has started. Such a key has neither a lease nor a fence.
 pub fn is_kept(owner: &Stored<JobOwner>) -> bool {
-    owner.lease == 0 && owner.fence().is_none()
+    owner.lease == 0 && owner.fence.is_none()
 }
 
 /// Transfers a kept attempt that is still running to the node's new incarnation. The epoch does not change, because

@@ -82,13 +82,13 @@ pub fn jobs_among(
 
 fn join(view: &View, id: JobId, mut job: Arc<Stored<Job>>) -> Result<JobView, Rejection> {
     let owner = view.readable(&JobOwnerKey::new(&id))?;
-    let is_stranded = owner.as_ref().and_then(|owner| owner.fence()?.moves_at_ms).is_some();
+    let is_stranded = owner.as_ref().and_then(|owner| owner.fence.as_ref()?.moves_at_ms).is_some();
     if is_stranded && job.state == JobState::Running {
         Arc::make_mut(&mut job).value.state = JobState::Restarting;
     }
     let cancel_wished = view.created_at(&JobCancelKey::new(&id))?.is_some();
     let is_kept = owner.as_ref().is_some_and(super::is_kept);
     let epoch = owner.as_ref().map(|owner| owner.create_revision);
-    let owner = owner.map(|owner| NodeRef { node: owner.node.clone(), incarnation: owner.incarnation });
+    let owner = owner.map(|owner| NodeRef::new(owner.node.clone(), owner.incarnation));
     Ok(JobView { id, job, owner, is_kept, epoch, cancel_wished })
 }

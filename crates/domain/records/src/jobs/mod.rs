@@ -46,7 +46,6 @@ mod wait_reason;
 pub use cancel::{Cancel, CancelResponse, KILLED_BY_ADMIN, request_cancel};
 pub(crate) use cancel::{cancel_live, store_cancel_request};
 pub(crate) use causes::MissingSnapshot;
-pub use causes::WaitCause;
 pub use claim::{claim, is_claimable};
 pub use continuity::{Continuation, NEWEST_STATE, Restart, continuation};
 pub use drive::{Drive, Driven, Step, drive, ownerless};
@@ -73,7 +72,7 @@ pub use tracking::{Checkpointing, Observed, Report, Restored, observe};
 
 pub use crate::launch::LaunchSettings;
 pub(crate) use placement::{
-    Unplaceable, default_flink_lines, is_queued, owned_jobs, task_manager_capacity, why_unplaceable,
+    Unplaceable, default_flink_lines, owned_jobs, task_manager_capacity, why_unplaceable,
 };
 pub(crate) use snapshots::{check_path, check_request_id, send};
 pub(crate) use terminal::terminate;

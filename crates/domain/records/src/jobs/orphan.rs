@@ -5,7 +5,7 @@ use std::fmt;
 use crate::keys::{JobOwnerKey, NodeKey};
 use crate::names::JobId;
 use crate::nodes;
-use crate::record::{Fence, Job, JobState, Witness};
+use crate::record::{Fence, Job, JobState, WaitReason, Witness};
 use crate::rejection::Rejection;
 use crate::view::View;
 
@@ -24,13 +24,14 @@ impl Orphan {
     pub fn of(view: &View, job: &JobId) -> Result<Option<Self>, Rejection> {
         let key = JobOwnerKey::new(job);
         let Some(owner) = view.readable(&key)? else { return Ok(None) };
-        let Some(fence) = owner.fence() else { return Ok(None) };
+        let Some(fence) = owner.fence.clone() else { return Ok(None) };
         let registered = view.readable(&NodeKey::new(&owner.node))?;
         if registered.as_ref().is_some_and(|node| node.work_dir == owner.work_dir) {
             return Ok(None);
         }
         let live = nodes::live(view)?;
-        let is_live = |witness: &Witness| live.iter().any(|(_, node)| node.witness_id() == Some(&witness.id));
+        let is_live =
+            |witness: &Witness| live.iter().any(|(_, node)| node.witness_id.as_deref() == Some(&witness.id));
         let has_witness = fence.witnesses.iter().any(is_live);
         Ok(Some(Self { node: owner.value.node, fence, has_witness, is_replaced: registered.is_some() }))
     }
@@ -39,7 +40,7 @@ impl Orphan {
     pub fn as_waiting(view: &View, id: &JobId, job: &Job, now_ms: Option<u64>) -> Option<Job> {
         let orphan = Self::of(view, id).ok()?.filter(|orphan| orphan.fence.moves_at_ms.is_some())?;
         let state = if job.state == JobState::Running { JobState::Restarting } else { job.state };
-        Some(Job { state, waiting: Some(orphan.describe(now_ms)), ..job.clone() })
+        Some(Job { state, waiting: Some(WaitReason::other(orphan.describe(now_ms))), ..job.clone() })
     }
 
     /// True if no registered dispatcher may evict the job before the outage timeout.

@@ -11,7 +11,9 @@ use crate::history;
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, UseKey};
 use crate::names::JobId;
 use crate::plan::{Plan, TxnBuilder};
-use crate::record::{Attempt, FailedOn, Job, JobOwner, JobRole, JobState, NodeRef, OnLostStore, Usage};
+use crate::record::{
+    Attempt, FailedOn, Job, JobKind, JobOwner, JobState, NodeRef, OnLostStore, Usage, WaitReason,
+};
 use crate::rejection::{Class, Rejection};
 use crate::time::Now;
 use crate::view::View;
@@ -73,12 +75,12 @@ fn begin(
     record.attempt += 1;
     record.waiting = None;
     record.unfit.clear();
-    let owner = NodeRef { node: owned.owner.node.clone(), incarnation: owned.owner.incarnation };
+    let owner = NodeRef::new(owned.owner.node.clone(), owned.owner.incarnation);
     let mut attempt =
         Attempt { number: record.attempt, owner, epoch, started_at_ms: now.date_ms, ..Attempt::default() };
     describe(&mut attempt);
-    if record.role() == JobRole::SessionJob && !attempt.not_started {
-        record.set_main_pending(true);
+    if record.kind == JobKind::SessionJob && !attempt.not_started {
+        record.is_main_pending = true;
     }
     let txn = if attempt.not_started { owned.txn() } else { owned.packages_in_use(view, job)? };
     record.start_time_limit(now);
@@ -118,10 +120,10 @@ pub fn say_waiting_at(
     view: &View,
     job: &JobId,
     epoch: Revision,
-    reason: Option<&str>,
+    reason: Option<&WaitReason>,
     now_ms: u64,
 ) -> Result<Plan<()>, Rejection> {
-    update(view, job, epoch, now_ms, |record| record.waiting = reason.map(Into::into))
+    update(view, job, epoch, now_ms, |record| record.waiting = reason.cloned())
 }
 
 /// Records a warning for the run's report. Scope: the job ([`crate::Scope::and_job`]).
@@ -132,7 +134,7 @@ pub fn warn(
     text: &str,
     now_ms: u64,
 ) -> Result<Plan<()>, Rejection> {
-    update(view, job, epoch, now_ms, |record| record.set_warning(Some(text)))
+    update(view, job, epoch, now_ms, |record| record.warning = Some(text.to_owned()))
 }
 
 /// Writes the change to an owned job and its history, unless it changes nothing.
@@ -240,7 +242,7 @@ pub fn release_job(view: &View, request: Release<'_>) -> Result<Plan<()>, Reject
     }
     let owned = owned(view, job, epoch)?;
     let mut record = owned.released_record(epoch);
-    record.waiting = Some(reason.into());
+    record.waiting = Some(WaitReason::other(reason));
     record.note_usage(epoch, usage);
     if is_unstarted {
         record.pause_ms = pause_ms;
@@ -248,9 +250,9 @@ pub fn release_job(view: &View, request: Release<'_>) -> Result<Plan<()>, Reject
             last.not_started = true;
         }
         if record.main_starts() == 0 {
-            record.set_deadline_ms(None);
+            record.deadline_ms = None;
         }
-        let here = NodeRef { node: owned.owner.node.clone(), incarnation: owned.owner.incarnation };
+        let here = NodeRef::new(owned.owner.node.clone(), owned.owner.incarnation);
         if !record.unfit.contains(&here) {
             record.unfit.push(here);
         }
@@ -258,7 +260,7 @@ pub fn release_job(view: &View, request: Release<'_>) -> Result<Plan<()>, Reject
         record.unfit.drain(..surplus);
     } else {
         // The attempt has not failed, which ends the series.
-        record.set_failed_on(FailedOn::default());
+        record.failed_on = FailedOn::default();
     }
     Ok(owned.release_txn(job, record, now_ms).returning(()))
 }

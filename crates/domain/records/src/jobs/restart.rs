@@ -13,7 +13,7 @@ use crate::keys::{JobCancelKey, JobKey};
 use crate::names::JobId;
 use crate::plan::Plan;
 use crate::record::{
-    Exit, ExitClass, FailedOn, Job, JobRole, JobState, QUICK_FAILURE_MS, RestartStrategy, Usage,
+    Exit, ExitClass, FailedOn, Job, JobKind, JobState, QUICK_FAILURE_MS, RestartStrategy, Usage, WaitReason,
 };
 use crate::rejection::Rejection;
 use crate::view::View;
@@ -79,13 +79,10 @@ pub fn main_failed(
         record.created_at_ms = record.created_at_ms.or(Some(request.ending.now_ms));
     }
     record.failures = restart.failures;
-    record.set_failed_on(if is_quick(&record, request) {
-        FailedOn::after(&record)
-    } else {
-        FailedOn::default()
-    });
+    record.failed_on =
+        if is_quick(&record, request) { FailedOn::after(&record) } else { FailedOn::default() };
     record.pause_ms = Some(restart.pause_ms);
-    record.waiting = Some(waiting(&record, &request.ending.exit, restart.pause_ms));
+    record.waiting = Some(WaitReason::other(waiting(&record, &request.ending.exit, restart.pause_ms)));
     record.last_failure = Some(request.ending.exit.clone());
     let txn = owned.release_txn(job, record, request.ending.now_ms).if_absent(&cancel);
     Ok(txn.returning(AfterFailure::Restarts { pause_ms: restart.pause_ms }))
@@ -94,7 +91,7 @@ pub fn main_failed(
 /// True if a job that is not created may restart after this failure. A main() that exits with 0 without its signal has
 /// not failed, and a restart would repeat its work.
 fn may_restart_uncreated(job: &Job, exit: &Exit) -> bool {
-    if job.role() == JobRole::Process {
+    if job.kind == JobKind::Process {
         exit.known_class() != Some(ExitClass::NoJob)
     } else {
         may_restart_unstarted(job, exit)
@@ -104,7 +101,7 @@ fn may_restart_uncreated(job: &Job, exit: &Exit) -> bool {
 /// True if the next attempt is to prefer another node. A TaskManager that had registered, or was killed, returns to its
 /// local state instead. Its owner reports a duration only for one that had registered.
 fn is_quick(job: &Job, failure: &MainFailed) -> bool {
-    if job.role() == JobRole::TaskManager {
+    if job.kind.is_task_manager() {
         failure.ran_ms == 0 && failure.ending.exit.known_class() != Some(ExitClass::Killed)
     } else {
         failure.ran_ms < QUICK_FAILURE_MS
@@ -112,7 +109,7 @@ fn is_quick(job: &Job, failure: &MainFailed) -> bool {
 }
 
 fn waiting(job: &Job, exit: &Exit, pause_ms: u64) -> String {
-    let process = job.role().process_name();
+    let process = job.kind.process_name();
     let cause = match (exit.code, exit.signal) {
         (Some(code), _) => format!("{process} ended with exit code {code}"),
         (None, Some(signal)) => format!("{process} was killed by signal {signal}"),

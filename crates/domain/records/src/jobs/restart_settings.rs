@@ -46,7 +46,7 @@ pub fn restart_strategy(
 /// Rejects a parameter of another strategy than the run's, which would have no effect.
 pub fn check_restart_keys(
     configuration: &BTreeMap<String, String>,
-    strategy: RestartStrategy,
+    strategy: &RestartStrategy,
 ) -> Result<(), Rejection> {
     for key in configuration.keys() {
         let parameter = key.strip_prefix("restart-strategy.").and_then(|rest| rest.split_once('.'));
@@ -86,7 +86,7 @@ impl<'a> Settings<'a> {
 
     fn fixed_delay(&self) -> Result<RestartStrategy, Rejection> {
         let attempts = self.integer(ATTEMPTS)?.unwrap_or(1);
-        Ok(RestartStrategy::FixedDelay { attempts, delay_ms: self.duration(DELAY, 0, 1000)? })
+        Ok(RestartStrategy::fixed_delay(attempts, self.duration(DELAY, 0, 1000)?))
     }
 
     fn exponential_delay(&self) -> Result<RestartStrategy, Rejection> {
@@ -106,6 +106,7 @@ impl<'a> Settings<'a> {
                 Some("infinite") => None,
                 _ => self.integer(ATTEMPTS_BEFORE_RESET)?,
             },
+            extra: Default::default(),
         };
         Ok(RestartStrategy::ExponentialDelay(backoff))
     }
@@ -163,7 +164,7 @@ mod tests {
         for name in ["none", "off", "disable", "None"] {
             assert_eq!(of(&[(STRATEGY_TYPE, name)], &[]).unwrap(), RestartStrategy::None);
         }
-        let fixed = RestartStrategy::FixedDelay { attempts: 1, delay_ms: 1000 };
+        let fixed = RestartStrategy::fixed_delay(1, 1000);
         assert_eq!(of(&[(OLD_STRATEGY_TYPE, "fixeddelay")], &[]).unwrap(), fixed);
         let growing = Backoff {
             initial_ms: 1000,
@@ -172,6 +173,7 @@ mod tests {
             reset_ms: 3_600_000,
             jitter_permille: 100,
             attempts: None,
+            extra: Default::default(),
         };
         let growing = RestartStrategy::ExponentialDelay(growing);
         assert_eq!(of(&[(STRATEGY_TYPE, "exponential-delay")], &[]).unwrap(), growing);
@@ -180,7 +182,7 @@ mod tests {
     #[test]
     fn a_job_overrides_the_defaults_key_by_key() {
         let defaults = [(STRATEGY_TYPE, "fixed-delay"), (ATTEMPTS, "5"), (DELAY, "2 min")];
-        let fixed = |attempts, delay_ms| RestartStrategy::FixedDelay { attempts, delay_ms };
+        let fixed = RestartStrategy::fixed_delay;
         assert_eq!(of(&[], &defaults).unwrap(), fixed(5, 120_000));
         assert_eq!(of(&[(ATTEMPTS, "0")], &defaults).unwrap(), fixed(0, 120_000));
         assert_eq!(of(&[(OLD_STRATEGY_TYPE, "none")], &defaults).unwrap(), RestartStrategy::None);
@@ -200,8 +202,9 @@ mod tests {
             reset_ms: 86_400_000,
             jitter_permille: 0,
             attempts: Some(4),
+            extra: Default::default(),
         };
-        assert_eq!(of(&job, &defaults).unwrap(), RestartStrategy::ExponentialDelay(growing));
+        assert_eq!(of(&job, &defaults).unwrap(), RestartStrategy::ExponentialDelay(growing.clone()));
         assert_eq!(of(&[], &job).unwrap(), RestartStrategy::ExponentialDelay(growing));
     }
 
@@ -235,6 +238,6 @@ mod tests {
     #[test]
     fn a_delay_may_be_written_like_other_config_durations() {
         let job = [(STRATEGY_TYPE, "fixed-delay"), ("restart-strategy.fixed-delay.delay", "1m30s")];
-        assert_eq!(of(&job, &[]).unwrap(), RestartStrategy::FixedDelay { attempts: 1, delay_ms: 90_000 });
+        assert_eq!(of(&job, &[]).unwrap(), RestartStrategy::fixed_delay(1, 90_000));
     }
 }

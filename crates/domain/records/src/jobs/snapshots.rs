@@ -55,7 +55,7 @@ pub fn request_savepoint(view: &View, request: &TakeSavepoint) -> Result<Plan<()
     let job =
         view.get(&JobKey::new(id))?.ok_or_else(|| Rejection::not_found(format!("there is no job {id}")))?;
     let action = if request.stops { SnapshotAction::Stop } else { SnapshotAction::Savepoint };
-    let snapshots = job.snapshots();
+    let snapshots = &job.snapshots;
     if let Some(first) = snapshots.requests.iter().find(|it| it.id.as_ref() == Some(&request.id)) {
         if (first.action, &first.target) == (action, dir) {
             return Ok(Plan::already(()));
@@ -69,7 +69,7 @@ pub fn request_savepoint(view: &View, request: &TakeSavepoint) -> Result<Plan<()
         "has engine process, and only a Flink job has savepoints".to_owned()
     } else if job.state.is_terminal() {
         format!("is already {}", job.state.as_str())
-    } else if let Some(member) = job.membership().filter(|_| request.stops) {
+    } else if let Some(member) = job.membership.as_ref().filter(|_| request.stops) {
         format!("would be restarted by its deployment: run metactl deployment suspend {}", member.deployment)
     } else if snapshots.pending().is_some() {
         "has a savepoint operation in progress: try again when it has completed".to_owned()
@@ -90,9 +90,9 @@ pub(crate) fn send(
     target: Option<&str>,
     now_ms: u64,
 ) -> TxnBuilder {
-    let (mut record, mut snapshots) = (job.value.clone(), job.snapshots());
+    let (mut record, mut snapshots) = (job.value.clone(), job.snapshots.clone());
     snapshots.request(action, key, target, now_ms);
-    record.set_snapshots(snapshots);
+    record.snapshots = snapshots;
     TxnBuilder::new()
         .if_unchanged(&JobKey::new(id), job)
         .put_job(id, Some(&job.value), &record)

@@ -42,9 +42,9 @@ pub fn start_with_uses(
     if owned.started().is_ok() {
         return start_attempt(view, job, epoch, now);
     }
-    let me = NodeRef { node: owned.owner.node.clone(), incarnation: owned.owner.incarnation };
+    let me = NodeRef::new(owned.owner.node.clone(), owned.owner.incarnation);
     let mut uses = Plan::already(());
-    for PackageRef { id: package, op } in owned.found.packages() {
+    for PackageRef { id: package, op, .. } in owned.found.packages() {
         if view.get(&CopyKey::new(package, &me.node))?.is_none_or(|copy| copy.incarnation != me.incarnation) {
             return Err(Rejection::not_yet(format!("node {} has not verified package {package}", me.node)));
         }

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 
 use crate::keys::{JobKey, PinKey};
 use crate::names::JobId;
-use crate::ownership::inherit;
+
 use crate::plan::TxnBuilder;
 use crate::record::{
-    Application, Backoff, Cpus, Engine, Job, JobSpec, Memory, Pin, Resources, RestartStrategy, RunOptions,
-    TaskManager,
+    Application, Backoff, Cpus, Engine, Job, JobKind, JobSpec, Memory, Pin, Resources, RestartStrategy,
+    RunOptions, TaskManager,
 };
 use crate::rejection::Rejection;
+use crate::stored::UnknownFields;
 
 /// The most TaskManagers of an application.
 pub(crate) const MAX_TASK_MANAGERS: usize = 200;
@@ -20,15 +21,18 @@ const TASK_MANAGERS_PER_TRANSACTION: usize = 30;
 /// The operations that create one TaskManager, besides its pins.
 const OPERATIONS: usize = 4;
 
-/// The delays between the restarts of an application's process.
-pub(crate) const BACKOFF: Backoff = Backoff {
-    initial_ms: 50,
-    max_ms: 30_000,
-    multiplier_permille: 3000,
-    reset_ms: 30_000,
-    jitter_permille: 100,
-    attempts: None,
-};
+/// Returns the delays between the restarts of an application's process, for at most `attempts` restarts in a row.
+pub(crate) const fn backoff(attempts: Option<u32>) -> Backoff {
+    Backoff {
+        initial_ms: 50,
+        max_ms: 30_000,
+        multiplier_permille: 3000,
+        reset_ms: 30_000,
+        jitter_permille: 100,
+        attempts,
+        extra: UnknownFields::NONE,
+    }
+}
 
 /// Returns the id and the record of a new TaskManager, which is not placed.
 pub(crate) fn new_task_manager(
@@ -45,26 +49,32 @@ pub(crate) fn new_task_manager(
         args: Vec::new(),
         parallelism: u32::try_from(application.task_manager.slots).unwrap_or(1),
         savepoint_path: None,
-        restart: RestartStrategy::ExponentialDelay(BACKOFF),
+        restart: RestartStrategy::ExponentialDelay(backoff(None)),
         ..job.spec.clone()
     };
     let mut record = Job::new(spec, format!("taskmanager-{number}-{id}").parse()?, now_ms);
-    let RunOptions { require, priority, secret_env, secret_files, files, .. } = job.options();
-    let options =
-        RunOptions { require, priority, secret_env, secret_files, files, ..limits(application.task_manager) };
-    record.extra = inherit(job, options.stated());
+    let RunOptions { require, priority, secret_env, secret_files, files, .. } = job.options.clone();
+    record.options = RunOptions {
+        require,
+        priority,
+        secret_env,
+        secret_files,
+        files,
+        ..limits(*application.task_manager)
+    };
+    record.ownership = job.ownership.clone();
     // Otherwise its first failure would end it, and its replacement would start without a delay.
     record.created_at_ms = Some(now_ms);
-    record.set_readable_state(job.readable_state());
-    record.set_state_name(job.state_name());
-    record.set_task_manager(Some(TaskManager {
+    record.readable_state = job.readable_state.clone();
+    record.state_name = job.state_name.clone();
+    record.kind = JobKind::TaskManager(Box::new(TaskManager {
         application: id.clone(),
         number,
         version: application.version.clone().unwrap_or_default(),
         credential: application.credential.clone(),
         deployment: job.state_deployment(),
         local_state_bytes: 0,
-        is_job_manager: false,
+
         replaces_epoch: 0,
         inherited_number: None,
         extra: Default::default(),
@@ -79,12 +89,14 @@ pub(crate) fn new_standby_job_manager(
     number: u32,
     now_ms: u64,
 ) -> Result<(JobId, Job), Rejection> {
-    let sized = Application { task_manager: application.job_manager, ..application.clone() };
+    let sized = Application { task_manager: application.job_manager.clone(), ..application.clone() };
     let (standby, mut record) = new_task_manager((id, job), &sized, number, now_ms)?;
     record.trigger = format!("standby-{number}-{id}").parse()?;
     record.spec.name = format!("Standby JobManager of {}", job.trigger);
     record.spec.class_path.clone_from(&job.spec.class_path);
-    record.set_task_manager(record.task_manager().map(|own| TaskManager { is_job_manager: true, ..own }));
+    if let JobKind::TaskManager(own) = record.kind {
+        record.kind = JobKind::Standby(own);
+    }
     Ok((standby, record))
 }
 

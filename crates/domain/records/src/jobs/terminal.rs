@@ -37,7 +37,13 @@ impl Ending {
 
     /// Returns the end of a job that fails without its owner's involvement.
     pub(crate) fn failed(class: ExitClass, text: String, retention: LeaseId, now_ms: u64) -> Self {
-        let exit = Exit { class: Some(class.to_string()), text, code: None, signal: None };
+        let exit = Exit {
+            class: Some(class.to_string()),
+            text,
+            code: None,
+            signal: None,
+            extra: Default::default(),
+        };
         Self { state: JobState::Failed, exit, created: false, retention, now_ms }
     }
 }
@@ -84,7 +90,7 @@ fn write_end(
 
 /// Returns the exit of a job that has exceeded its time limit.
 pub fn time_limit_exit(job: &Job) -> Exit {
-    let limit = job.options().time_limit.map(|limit| format!(" of {limit}")).unwrap_or_default();
+    let limit = job.options.time_limit.map(|limit| format!(" of {limit}")).unwrap_or_default();
     Exit {
         class: Some(ExitClass::TimeLimit.to_string()),
         text: format!("the job exceeded its time limit{limit}"),

@@ -121,28 +121,33 @@ pub fn observe(
 impl Job {
     /// Applies an observation to the record of the job with this id.
     pub fn observe(&mut self, id: &JobId, seen: &Observed) {
-        let mut tracked = Tracked { id, job: self, snapshots: self.snapshots(), tracking: self.tracking() };
+        let mut tracked = Tracked {
+            id,
+            job: self,
+            snapshots: (*self.snapshots).clone(),
+            tracking: (*self.tracking).clone(),
+        };
         tracked.apply(seen);
         let Tracked { snapshots, tracking, .. } = tracked;
-        self.set_snapshots(snapshots);
-        self.set_tracking(tracking);
+        *self.snapshots = snapshots;
+        *self.tracking = tracking;
     }
 
     /// True if the job's savepoints are written in the native format.
     pub fn has_native_savepoints(&self) -> bool {
-        self.state_policy().savepoint_format == Some(SavepointFormat::Native)
-            || self.tracking().backend.is_some_and(|backend| backend.is_native_only)
+        self.state_policy.savepoint_format == Some(SavepointFormat::Native)
+            || self.tracking.backend.as_ref().is_some_and(|backend| backend.is_native_only)
     }
 
     /// False until the owner has seen which state Flink started a stateful deployment's job from.
     pub(crate) fn is_verified(&self) -> bool {
-        let tracking = self.tracking();
+        let tracking = self.tracking.clone();
         !self.keeps_state() || tracking.backend.is_none() || tracking.started_at_ms.is_some()
     }
 
     /// Completes the record of an ended application with what its JobManagers have written to the store.
     pub(crate) fn note_newest_state(&mut self, state: &NewestState) {
-        let (mut snapshots, mut tracking) = (self.snapshots(), self.tracking());
+        let (mut snapshots, mut tracking) = (self.snapshots.clone(), self.tracking.clone());
         let known = snapshots.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.id);
         // A lower id means that a JobManager with an earlier plugin has run the job since.
         if tracking.rejection.is_some() || snapshots.stopped || state.id < known {
@@ -160,8 +165,8 @@ impl Job {
             snapshots.complete(stop.number, Err("the JobManager died before the savepoint completed".into()));
         }
         tracking.is_searched = true;
-        self.set_snapshots(snapshots);
-        self.set_tracking(tracking);
+        self.snapshots = snapshots;
+        self.tracking = tracking;
     }
 }
 
@@ -203,9 +208,7 @@ impl Tracked<'_> {
 
     fn note_settings(&mut self, settings: &Checkpointing) {
         // A job that an earlier release has accepted keeps running.
-        if settings.has_changelog
-            && self.job.state_policy().is_stateful
-            && self.snapshots.interval_ms.is_none()
+        if settings.has_changelog && self.job.state_policy.is_stateful && self.snapshots.interval_ms.is_none()
         {
             self.tracking.rejection = Some(format!("is rejected: {NO_CHANGELOG}"));
         }
@@ -319,7 +322,7 @@ impl Tracked<'_> {
             last.is_pending() || (last.action == SnapshotAction::Stop && is_recent)
         });
         if !is_too_soon && !self.snapshots.stopped && self.job.forbids(Restart::Move).is_some() {
-            let dir = self.job.state_policy().savepoint_dir;
+            let dir = self.job.state_policy.savepoint_dir.clone();
             self.snapshots.request(SnapshotAction::Stop, None, dir.as_deref(), now_ms);
         }
     }

@@ -36,7 +36,7 @@ pub(super) fn mismatch(
         });
     }
     let origin = job.spec.savepoint_path.as_deref();
-    let is_adopted = job.membership().is_some_and(|member| member.adopted);
+    let is_adopted = job.membership.as_ref().is_some_and(|member| member.adopted);
     let is_other = match &report.restored {
         Some(restored) => {
             !restored.is_of(id, origin) && !origin.is_some_and(|it| selects(it, &restored.path))

@@ -1,7 +1,7 @@
 //! Explains what a job waits for. The routine steps of a start are derived from the records, so they cost no writes.
 
 use super::JobView;
-use crate::record::{JobRole, JobState, display_wait_reason};
+use crate::record::{JobKind, JobState, WaitReason};
 
 /// A dispatcher normally places a new job at once. After this time the delay is worth reporting.
 const PLACEMENT_DUE_MS: u64 = 5000;
@@ -12,7 +12,7 @@ impl JobView {
     pub fn wait_reason(&self, now_ms: u64) -> Option<String> {
         let job = &self.job;
         if job.state.is_terminal() || job.waiting.is_some() {
-            return job.waiting.as_deref().map(display_wait_reason);
+            return job.waiting.as_ref().map(WaitReason::message);
         }
         let Some(owner) = &self.owner else {
             return match &job.placed {
@@ -27,19 +27,19 @@ impl JobView {
             return Some(format!("waiting for node {node} to stop the job"));
         }
         let is_started = job.attempts.last().is_some_and(|last| Some(last.epoch) == self.epoch);
-        match job.role() {
+        match &job.kind {
             _ if job.state == JobState::Running => None,
             _ if !is_started => {
                 Some(format!("waiting for node {node} to fetch the packages and start the job"))
             }
-            JobRole::JobManager | JobRole::HeldJob | JobRole::Check => {
+            JobKind::Application(_) | JobKind::Check(_) => {
                 Some(format!("waiting for the JobManager on node {node} to start the job"))
             }
-            role @ (JobRole::TaskManager | JobRole::Standby(_)) => {
-                Some(format!("waiting for {} on node {node} to start", role.process_name()))
+            JobKind::TaskManager(_) | JobKind::Standby(_) => {
+                Some(format!("waiting for {} on node {node} to start", job.kind.process_name()))
             }
-            JobRole::Process => Some(format!("waiting for main() on node {node} to create the job")),
-            JobRole::SessionJob => Some("waiting for main() to submit the job".into()),
+            JobKind::Process => Some(format!("waiting for main() on node {node} to create the job")),
+            JobKind::SessionJob => Some("waiting for main() to submit the job".into()),
         }
     }
 }

@@ -57,7 +57,7 @@ impl AllJobs {
         records.fetch(reader, keys).await?;
         let view = records.join(reader, Kind::Jobs).await?;
         let job = |id: &JobId| self.known.remove(id).or_else(|| readable_job(&view, id).ok().flatten());
-        Ok(Some(ids.iter().filter_map(job).filter(|it| !it.job.role().is_auxiliary()).collect()))
+        Ok(Some(ids.iter().filter_map(job).filter(|it| !it.job.kind.is_auxiliary()).collect()))
     }
 }
 

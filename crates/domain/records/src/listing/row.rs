@@ -16,7 +16,7 @@ use crate::jobs::{JobView, readable_job};
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, RunKey};
 use crate::names::{JobId, TriggerId};
 use crate::ownership::Owned as _;
-use crate::record::{Exit, ExitClass, JobState, Run, RunResult, display_wait_reason, error_line};
+use crate::record::{Exit, ExitClass, JobState, Run, RunResult, WaitReason, error_line};
 use crate::runs::RunState;
 use crate::view::View;
 
@@ -72,7 +72,7 @@ impl Row {
         self.run.as_ref().is_none_or(|run| !run.hidden && filter.allows_phase(run.phase))
             && !teams.iter().any(|team| filter.audience.hides_team(*team))
             && (filter.team.is_none() || teams.contains(&filter.team.as_deref()))
-            && !(filter.omits_processes && self.job.as_ref().is_some_and(|job| job.job.role().is_auxiliary()))
+            && !(filter.omits_processes && self.job.as_ref().is_some_and(|job| job.job.kind.is_auxiliary()))
             && filter.allows_time(self.admitted_at_ms())
             && filter.allows_job(self.job.as_ref())
     }
@@ -113,7 +113,7 @@ impl Row {
                 Some(RunResult::FailureCause(cause)) => {
                     Some(summary(cause.class.clone(), &cause.stack_trace))
                 }
-                Some(RunResult::Jobid(_)) | None => run.waiting.as_deref().map(display_wait_reason),
+                Some(RunResult::Jobid(_)) | None => run.waiting.as_ref().map(WaitReason::message),
             };
         };
         let failure = job.job.exit.as_ref().filter(|_| job.job.state == JobState::Failed);

@@ -98,6 +98,7 @@ fn identity(settings: &ProviderSettings, account: &Account, role: UserRole) -> I
         subject: account.subject.clone(),
         audience: settings.client_id.clone(),
         claims: [(settings.user_claim.clone(), account.name.clone())].into(),
+        extra: Default::default(),
     };
     Identity { user: account.name.clone(), role, attested }
 }
@@ -168,7 +169,7 @@ pub fn link(view: &View, name: &str, subject: Option<&str>) -> Result<Plan<()>, 
         }
         let missing =
             || Rejection::wrong_state("the cluster has no identity provider: first run metactl sso connect");
-        let issuer = view.get(&provider_key())?.ok_or_else(missing)?.value.settings.issuer;
+        let issuer = view.get(&provider_key())?.ok_or_else(missing)?.value.settings.known.issuer;
         if user.person.as_ref().is_none_or(|person| person.issuer != issuer || person.subject != subject) {
             let name = user.person.map_or_else(|| name.to_owned(), |person| person.name);
             user.person = Some(Person { name, issuer, subject: subject.to_owned(), ..Person::default() });

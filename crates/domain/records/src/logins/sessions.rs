@@ -65,17 +65,18 @@ pub fn sessions(view: &View) -> Result<Found<SessionKey>, Rejection> {
 /// Stores a session. Concurrent logins do not conflict, so together they can exceed a limit. Scope: [`sessions_scope`].
 pub fn create_session(view: &View, request: &NewSession) -> Result<Plan<()>, Rejection> {
     let Identity { user, role, attested } = &request.identity;
-    let mut token = Token {
+    let token = Token {
         name: user.clone(),
         role: *role,
         hash: request.secret.hash().to_hex().to_string(),
         created_at_ms: request.now_ms,
         created_by: request.issuer.clone(),
         expires_at_ms: Some(request.expires_at_ms),
+        is_session: true,
+        attested: Some(attested.clone()),
+        token_id: None,
         extra: Default::default(),
     };
-    token.set_session(true);
-    token.set_attested(Some(attested.clone()));
     store_session(view, &request.secret, &token, request.lease)
 }
 
@@ -89,17 +90,18 @@ pub fn session_of_token(
     (user, role): (&str, UserRole),
     validity_ms: Range<u64>,
 ) -> Token {
-    let mut session = Token {
+    let session = Token {
         name: user.to_owned(),
         role,
         hash: secret.hash().to_hex().to_string(),
         created_at_ms: validity_ms.start,
         created_by: format!("token {}", token.id),
         expires_at_ms: Some(validity_ms.end),
+        is_session: true,
+        attested: None,
+        token_id: Some(token.id.clone()),
         extra: Default::default(),
     };
-    session.set_session(true);
-    session.set_token_id(Some(token.id.clone()));
     session
 }
 
@@ -162,7 +164,7 @@ pub fn rights_scope<'a>(users: impl IntoIterator<Item = &'a String>) -> Scope {
 
 /// Returns the rights of a session, or why it has ended. An unreadable record counts as deleted. Scope: [`rights_scope`].
 pub fn rights_of(view: &View, session: &Stored<Token>) -> Result<SessionRights, &'static str> {
-    match session.attested() {
+    match session.attested.clone() {
         Some(attested) if attested.is_pipeline => of_pipeline(view, session, &attested).ok_or(RULE_CHANGED),
         Some(attested) => of_person(view, session, &attested),
         None => Err("it does not record what its rights were derived from"),
@@ -171,7 +173,7 @@ pub fn rights_of(view: &View, session: &Stored<Token>) -> Result<SessionRights, 
 
 fn of_pipeline(view: &View, session: &Stored<Token>, attested: &Attested) -> Option<SessionRights> {
     let rule = view.readable(&LoginRuleKey::new(&session.name)).ok()??;
-    let RuleSettings { issuer, audience, claims, role, session_ttl, .. } = &rule.settings;
+    let RuleSettings { issuer, audience, claims, role, session_ttl, .. } = &rule.settings.known;
     let has_claims = claims.iter().all(|(name, pattern)| {
         attested.claims.get(name).is_some_and(|value| RuleSettings::matches(pattern, value))
     });

@@ -87,7 +87,7 @@ pub fn set_provider(view: &View, settings: &ProviderSettings) -> Result<Plan<()>
     let key = provider_key();
     let before = if view.is_damaged(&key)? { None } else { view.get(&key)? };
     let record =
-        LoginProvider { settings: settings.clone(), ..before.map(|it| it.value).unwrap_or_default() };
+        LoginProvider { settings: settings.clone().into(), ..before.map(|it| it.value).unwrap_or_default() };
     Ok(TxnBuilder::new().if_unchanged_since(view, &key).put(&key, &record).returning(()))
 }
 
@@ -100,7 +100,8 @@ pub fn set_rule(view: &View, user: &str, settings: &RuleSettings) -> Result<Plan
         )));
     }
     let before = if view.is_damaged(&key)? { None } else { view.get(&key)? };
-    let record = LoginRule { settings: settings.clone(), ..before.map(|it| it.value).unwrap_or_default() };
+    let record =
+        LoginRule { settings: settings.clone().into(), ..before.map(|it| it.value).unwrap_or_default() };
     Ok(users::check_no_person(view, user, Credential::Pipeline)?
         .if_unchanged_since(view, &key)
         .put(&key, &record)

@@ -7,7 +7,7 @@ use crate::view::View;
 
 /// True if the job's timeline is complete only in a view that has its run ([`crate::Scope::run`]).
 pub fn needs_its_run(job: &Job) -> bool {
-    job.accepted_by().is_none()
+    job.accepted_by.is_none()
 }
 
 impl Job {
@@ -24,7 +24,7 @@ impl Job {
             && job == *id
             && !dispatcher.is_empty()
         {
-            self.set_accepted_by(Some(&dispatcher));
+            self.accepted_by = Some(dispatcher);
         }
     }
 }

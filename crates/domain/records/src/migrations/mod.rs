@@ -4,7 +4,7 @@
 //! |---|---|---|---|
 //! | `deployments` | a failed periodic savepoint as the deployment's failure | on read | |
 //! | `jobs` | a job that does not name the dispatcher that admitted it | on read | |
-//! | `placement_hold` | a job with a restart delay that never ends, up to 0.6.0 | on read | |
+//! | `stored_job` | a job with a restart delay that never ends, up to 0.6.0 | on read | |
 //! | `schedules` | a history without a ledger, up to 0.6.0 | on read | |
 //! | `rights` | the rights of the user who applied a deployment or a schedule, up to 0.3.0 | by writes | new jobs have only the owner's rights |
 //! | `local_files` | a job's local file that needs a copy on every node, up to 0.4.0 | by a write | the file keeps that policy |
@@ -18,10 +18,10 @@
 mod deployments;
 mod jobs;
 mod local_files;
-mod placement_hold;
 mod rights;
 mod run_tokens;
 mod schedules;
+mod stored_job;
 
 use std::collections::HashSet;
 use std::hash::Hash;

@@ -57,11 +57,11 @@ impl Migrated for Deployment {
     }
 
     fn is_migrated(&self) -> bool {
-        self.kept_packages().is_some()
+        self.kept_packages.is_some()
     }
 
     fn keep(&mut self, packages: BTreeSet<PackageRef>) {
-        self.set_kept_packages(Some(packages));
+        self.kept_packages = Some(packages);
     }
 }
 
@@ -75,11 +75,11 @@ impl Migrated for Schedule {
     }
 
     fn is_migrated(&self) -> bool {
-        self.kept_packages().is_some()
+        self.kept_packages.is_some()
     }
 
     fn keep(&mut self, packages: BTreeSet<PackageRef>) {
-        self.set_kept_packages(Some(packages));
+        self.kept_packages = Some(packages);
     }
 }
 

@@ -5,9 +5,9 @@ use std::collections::HashSet;
 use super::{Step, StepPlan};
 use crate::keys::{JobKey, RunKey, RunTokenKey};
 use crate::names::JobId;
-use crate::ownership::inherit;
+
 use crate::plan::{Plan, TxnBuilder, unless_stale};
-use crate::record::{Job, RunResult, RunToken, StatedRequest, TokenEnd};
+use crate::record::{Job, RecordedOptions, RunResult, RunToken, StatedRequest, TokenEnd};
 use crate::rejection::Rejection;
 use crate::runs::hold;
 use crate::view::{Scope, View};
@@ -19,7 +19,7 @@ pub(super) fn jobs_to_verify(cache: &View) -> Result<HashSet<JobKey>, Rejection>
 
 /// Every release that records a job's code also holds its run.
 fn may_lack_token(job: &Job) -> bool {
-    !job.state.is_terminal() && !job.role().is_auxiliary() && job.code().is_none()
+    !job.state.is_terminal() && !job.kind.is_auxiliary() && job.code.is_none()
 }
 
 pub(super) fn step(cache: &View, key: &JobKey, now_ms: u64) -> Result<Option<Step>, Rejection> {
@@ -53,7 +53,7 @@ fn rebuilt_token(id: &JobId, job: &Job, now_ms: u64) -> RunToken {
         flink_configuration: Some(job.spec.configuration.clone()),
         ..StatedRequest::default()
     };
-    let mut token = RunToken {
+    RunToken {
         stated,
         job: id.clone(),
         // Only a delete ends a run before its job is created.
@@ -65,9 +65,11 @@ fn rebuilt_token(id: &JobId, job: &Job, now_ms: u64) -> RunToken {
         ended_at_ms: job.created_at_ms.unwrap_or(now_ms),
         accepted_at_ms: job.admitted_at_ms,
         accepted_by: String::new(),
-        extra: inherit(job, job.options().stated()),
-    };
-    token.set_rebuilt(true);
-    token.set_held(true);
-    token
+        ownership: job.ownership.clone(),
+        options: RecordedOptions::only_stated(job.options.clone()),
+        is_held: true,
+        is_rebuilt: true,
+        inputs_withheld: false,
+        extra: Default::default(),
+    }
 }

@@ -3,7 +3,7 @@
 use super::nodes_line;
 use crate::keys::{NodeDrainKey, NodeKey, NodeSeenKey};
 use crate::plan::{Plan, TxnBuilder};
-use crate::record::{Job, JobRole, NodeDrain, Role};
+use crate::record::{Job, JobKind, NodeDrain, Role};
 use crate::rejection::Rejection;
 use crate::time::{Deadline, Now};
 use crate::view::View;
@@ -20,8 +20,8 @@ pub fn drain(
     let mut record = NodeDrain { since_ms: now.date_ms, ..NodeDrain::default() };
     if let Some(duration_ms) = within_ms {
         let deadline = now.after(duration_ms);
-        record.set_deadline_ms(Some(deadline.date_ms));
-        record.set_steady_deadline_ms(deadline.steady_ms);
+        record.deadline_ms = Some(deadline.date_ms);
+        record.steady_deadline_ms = deadline.steady_ms;
     }
     close(view, node, record)
 }
@@ -38,13 +38,13 @@ pub fn cordon(view: &View, node: &str, now_ms: u64) -> Result<Plan<()>, Rejectio
 /// Like [`cordon`], but ends a drain.
 pub fn only_cordon(view: &View, node: &str, now_ms: u64) -> Result<Plan<()>, Rejection> {
     let mut record = NodeDrain { since_ms: now_ms, ..NodeDrain::default() };
-    record.set_cordon(true);
+    record.is_cordon = true;
     close(view, node, record)
 }
 
 fn close(view: &View, node: &str, record: NodeDrain) -> Result<Plan<()>, Rejection> {
     let key = NodeDrainKey { node: node.into() };
-    let terms = |it: &NodeDrain| (it.is_cordon(), it.deadline_ms());
+    let terms = |it: &NodeDrain| (it.is_cordon, it.deadline_ms);
     let exists = view.created_at(&key)?.is_some();
     if exists && terms(&view.readable(&key)?.map(|it| it.value).unwrap_or_default()) == terms(&record) {
         return Ok(Plan::already(()));
@@ -89,7 +89,7 @@ pub fn is_draining(view: &View, node: &str) -> Result<bool, Rejection> {
 
 /// True if the node takes no new jobs, but keeps those that it has.
 pub fn is_cordoned(view: &View, node: &str) -> Result<bool, Rejection> {
-    Ok(view.readable(&NodeDrainKey { node: node.into() })?.is_some_and(|drain| drain.is_cordon()))
+    Ok(view.readable(&NodeDrainKey { node: node.into() })?.is_some_and(|drain| drain.is_cordon))
 }
 
 /// Returns from when a started job must leave the node, or `None` if it may stay. An unreadable request counts as a drain.
@@ -98,8 +98,8 @@ pub fn leaves_at(view: &View, node: &str, job: &Job) -> Result<Option<Deadline>,
         return Ok(None);
     }
     let drain = view.readable(&NodeDrainKey { node: node.into() })?.map(|it| it.value).unwrap_or_default();
-    Ok((!drain.is_cordon()).then(|| match drain.deadline_ms().filter(|_| is_batch(job)) {
-        Some(date_ms) => Deadline { date_ms, steady_ms: drain.steady_deadline_ms() },
+    Ok((!drain.is_cordon).then(|| match drain.deadline_ms.filter(|_| is_batch(job)) {
+        Some(date_ms) => Deadline { date_ms, steady_ms: drain.steady_deadline_ms },
         None => Deadline { date_ms: 0, steady_ms: None },
     }))
 }
@@ -118,14 +118,14 @@ pub fn must_leave(view: &View, node: &str, job: &Job, now: Now) -> bool {
 
 /// True for a job that is expected to end by itself. One on a session cluster is not disturbed when its owner moves.
 pub(crate) fn is_batch(job: &Job) -> bool {
-    if job.membership().is_some() {
+    if job.membership.is_some() {
         return false;
     }
-    match job.role() {
-        JobRole::Process => true,
-        JobRole::JobManager | JobRole::HeldJob | JobRole::Check => {
-            job.tracking().backend.is_some_and(|backend| backend.is_batch)
+    match &job.kind {
+        JobKind::Process => true,
+        JobKind::Application(_) | JobKind::Check(_) => {
+            job.tracking.backend.as_ref().is_some_and(|backend| backend.is_batch)
         }
-        JobRole::SessionJob | JobRole::TaskManager | JobRole::Standby(_) => false,
+        JobKind::SessionJob | JobKind::TaskManager(_) | JobKind::Standby(_) => false,
     }
 }

@@ -57,7 +57,7 @@ impl FailingReconcilers {
     pub fn of(view: &View) -> Self {
         let mut all = Vec::new();
         for (NodeKey { node }, record) in view.all::<NodeKey>().unwrap_or_default() {
-            for (name, since_ms) in record.failing_reconcilers() {
+            for (name, since_ms) in record.failing_reconcilers.clone() {
                 all.push(FailingReconciler { node: node.clone(), name, since_ms });
             }
         }
@@ -87,13 +87,13 @@ pub fn report(
     reconcilers: &[(String, Option<u64>)],
 ) -> Result<Plan<()>, Rejection> {
     let mut node = registration(view, me)?.value;
-    let mut failing = node.failing_reconcilers();
+    let mut failing = node.failing_reconcilers.clone();
     for (name, since_ms) in reconcilers {
         match since_ms {
             Some(since_ms) => _ = failing.entry(name.clone()).or_insert(*since_ms),
             None => _ = failing.remove(name),
         }
     }
-    node.set_failing_reconcilers(&failing);
+    node.failing_reconcilers = failing;
     update(view, me, &node)
 }

@@ -45,15 +45,13 @@ fn expired(node: &NodeRef) -> Rejection {
 /// Returns the node's current incarnation, or `None` if it is not registered.
 pub fn current(view: &View, node: &str) -> Result<Option<NodeRef>, Rejection> {
     let incarnation = view.created_at(&NodeKey { node: node.into() })?;
-    Ok(incarnation.map(|incarnation| NodeRef { node: node.into(), incarnation }))
+    Ok(incarnation.map(|incarnation| NodeRef::new(node.into(), incarnation)))
 }
 
 /// Returns every registered process.
 pub fn live(view: &View) -> Result<Vec<(NodeRef, Stored<Node>)>, Rejection> {
     let all = view.all::<NodeKey>()?;
-    let named = |(key, node): (NodeKey, Stored<Node>)| {
-        (NodeRef { node: key.node, incarnation: node.create_revision }, node)
-    };
+    let named = |(key, node): (NodeKey, Stored<Node>)| (NodeRef::new(key.node, node.create_revision), node);
     Ok(all.into_iter().map(named).collect())
 }
 
@@ -66,7 +64,7 @@ pub fn live_nodes(view: &View) -> Result<Vec<(NodeRef, Stored<Node>)>, Rejection
 
 /// Returns the name of a registered dispatcher that lacks a capability. Scope: the nodes.
 pub fn dispatcher_without(view: &View, capability: Capability) -> Result<Option<String>, Rejection> {
-    let lacks = |node: &Node| node.is_dispatcher() && !node.capabilities().contains(capability);
+    let lacks = |node: &Node| node.is_dispatcher() && !node.capabilities.contains(capability);
     Ok(live(view)?.into_iter().find(|(_, node)| lacks(node)).map(|(id, _)| id.node))
 }
 

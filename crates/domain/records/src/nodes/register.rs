@@ -39,7 +39,7 @@ pub fn register(view: &View, request: &Register) -> Result<Plan<NodeRef>, Reject
     let name = request.name.clone();
     let held = view.get(&key)?;
     if let Some(own) = held.as_ref().filter(|held| held.boot == request.node.boot) {
-        return Ok(Plan::already(NodeRef { node: name, incarnation: own.create_revision }));
+        return Ok(Plan::already(NodeRef::new(name, own.create_revision)));
     }
     match held {
         Some(_) => Err(Rejection::new(
@@ -54,7 +54,7 @@ pub fn register(view: &View, request: &Register) -> Result<Plan<NodeRef>, Reject
             .if_prefix_empty(FrozenKey::PREFIX)
             .put_leased(&key, &request.node, request.lease)
             .put(&NodeSeenKey::new(&request.name), &NodeSeen::of(&request.node))
-            .returning_with_revision(move |incarnation| NodeRef { node: name, incarnation })),
+            .returning_with_revision(move |incarnation| NodeRef::new(name, incarnation))),
     }
 }
 
@@ -140,7 +140,7 @@ pub fn say_stopping(view: &View, me: &NodeRef) -> Result<Plan<()>, Rejection> {
 /// Records which kinds of requests a dispatcher is rejecting, or that it is no longer overloaded. Scope: the node.
 pub fn report_overload(view: &View, me: &NodeRef, work: Option<&str>) -> Result<Plan<()>, Rejection> {
     let mut node = registration(view, me)?.value;
-    node.set_rejected_work(work);
+    node.rejected_work = work.map(str::to_owned);
     update(view, me, &node)
 }
 

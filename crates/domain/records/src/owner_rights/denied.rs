@@ -38,7 +38,7 @@ pub fn denied_a_secret(
         let key = JobKey::new(&key.job);
         if grant.names.contains(name)
             && view.knows(&key)
-            && let Some(job) = view.readable(&key)?.filter(|job| job.membership().is_none())
+            && let Some(job) = view.readable(&key)?.filter(|job| job.membership.is_none())
         {
             note(grant.restricted_to.as_deref(), format!("run {}", job.trigger));
         }

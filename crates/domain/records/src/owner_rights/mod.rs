@@ -31,7 +31,7 @@ pub struct OwnerRights<'a> {
 impl<'a> OwnerRights<'a> {
     /// Returns those of one generation of a deployment.
     pub(crate) fn of_generation(record: &'a Deployment, generation: &'a Generation) -> Self {
-        let kept = record.kept_packages().unwrap_or_default();
+        let kept = record.kept_packages.clone().unwrap_or_default();
         Self { owner: limiting_owner(record, generation.restricted), run: &generation.run, kept }
     }
 
@@ -42,7 +42,7 @@ impl<'a> OwnerRights<'a> {
 
     /// Returns those of a schedule.
     pub fn of_schedule(record: &'a Schedule) -> Self {
-        let kept = record.kept_packages().unwrap_or_default();
+        let kept = record.kept_packages.clone().unwrap_or_default();
         Self { owner: limiting_owner(record, record.restricted), run: &record.run, kept }
     }
 

@@ -23,24 +23,24 @@ pub trait ReadsState: Owned + Clone {
 
 impl ReadsState for Deployment {
     fn directories(&self) -> BTreeSet<String> {
-        self.state_grants().into_values().flatten().collect()
+        self.state_grants.values().flatten().cloned().collect()
     }
 
     fn withdraw(&mut self, directory: &str) {
-        let mut grants = self.state_grants();
+        let mut grants = self.state_grants.clone();
         grants.retain(|_, directories| !directories.contains(directory));
-        self.set_state_grants(grants);
+        self.state_grants = grants;
     }
 }
 
 impl ReadsState for Schedule {
     fn directories(&self) -> BTreeSet<String> {
-        self.readable_state()
+        self.readable_state.clone()
     }
 
     /// All of its directories belong to one savepoint.
     fn withdraw(&mut self, _: &str) {
-        self.set_readable_state(BTreeSet::new());
+        self.readable_state = BTreeSet::new();
     }
 }
 

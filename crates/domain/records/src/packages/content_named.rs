@@ -64,11 +64,11 @@ pub fn renew_file(
     let found = view.get(&key)?.filter(|found| {
         found.state == PackageState::Ready
             && found.origin == PackageOrigin::Private
-            && (!found.is_reused() || now_ms.abs_diff(found.created_at_ms) > min_age_ms)
+            && (!found.is_reused || now_ms.abs_diff(found.created_at_ms) > min_age_ms)
     });
     let Some(found) = found else { return Ok(Plan::already(())) };
     let mut record = Package { created_at_ms: now_ms, ..found.value.clone() };
-    record.set_reused(true);
+    record.is_reused = true;
     Ok(TxnBuilder::new().if_unchanged(&key, &found).put(&key, &record).returning(()))
 }
 
@@ -122,7 +122,7 @@ pub(super) fn check_content(package: &PackageId, manifest: Option<&Manifest>) ->
     match manifest.map(|manifest| manifest.files.as_slice()) {
         Some([file]) if content_version(&file.path, &file.hash) == package.version => Ok(()),
         Some(files)
-            if manifest.is_some_and(|all| tree_version(files, &all.directories()) == package.version) =>
+            if manifest.is_some_and(|all| tree_version(files, &all.directories) == package.version) =>
         {
             Ok(())
         }

@@ -29,7 +29,7 @@ pub fn add_jar(view: &View, request: &AddJar) -> Result<Plan<()>, Rejection> {
         }
         return Err(Rejection::bad_request(format!("JAR id {} is already in use", request.id)));
     }
-    let package = PackageRef { id: request.jar.package.clone(), op: request.jar.op.clone() };
+    let package = PackageRef::new(request.jar.package.clone(), request.jar.op.clone());
     let txn = guard_ready(view, TxnBuilder::new().if_absent(&key), &package)?;
     Ok(txn.put(&key, &request.jar).returning(()))
 }

@@ -67,7 +67,7 @@ pub(super) fn check_lost(view: &View, package: &PackageId, found: &Package) -> R
 pub(super) fn has_live_copy(view: &View, package: &PackageId, found: &Package) -> Result<bool, Rejection> {
     let mut held = false;
     for (row, copy) in view.under::<CopyKey>(&below(CopyKey::PREFIX, package))? {
-        let writer = NodeRef { node: row.node, incarnation: copy.incarnation };
+        let writer = NodeRef::new(row.node, copy.incarnation);
         held |= copy.op == found.op && copy.state == CopyState::Present && nodes::is_alive(view, &writer)?;
     }
     Ok(held && found.manifest.is_some() && !found.uploading)

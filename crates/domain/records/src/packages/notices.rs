@@ -101,7 +101,7 @@ impl TxnBuilder {
         let is_away = |node: &String| matches!(view.created_at(&NodeKey::new(node)), Ok(None));
         let is_needed =
             record.origin != PackageOrigin::Private || record.aborted || record.targets.iter().any(is_away);
-        self.when(is_needed && !record.keeps_files(), |txn| {
+        self.when(is_needed && !record.keeps_files, |txn| {
             txn.put(&tombstone_key(&record.op), &notice(package, &record.op))
         })
     }

@@ -35,6 +35,6 @@ pub fn sweep_orphan_jar(view: &View, package: &PackageId) -> Result<Plan<()>, Re
     let Some(txn) = unless_held(view, package)? else {
         return Err(Rejection::not_yet(format!("a schedule or a deployment holds {package}")));
     };
-    found.value.set_keeps_files(true);
+    found.value.keeps_files = true;
     Ok(start_removal(view, txn, &key, &found, "no JAR id refers to it").if_prefix_empty(&ids).returning(()))
 }

@@ -105,7 +105,7 @@ pub fn refs(view: &View, package: &PackageId) -> Result<Refs, Rejection> {
         });
     let mut nodes = Vec::new();
     for (key, copy) in view.under::<CopyKey>(&below(CopyKey::PREFIX, package))? {
-        let writer = NodeRef { node: key.node.clone(), incarnation: copy.incarnation };
+        let writer = NodeRef::new(key.node.clone(), copy.incarnation);
         nodes.push(NodeHold { node: key.node, status: copy.state, alive: nodes::is_alive(view, &writer)? });
     }
     Ok(Refs {

@@ -116,10 +116,10 @@ pub fn reserve_package(view: &View, request: &Reserve) -> Result<Plan<Reserved>,
         check_content(&request.package, request.manifest.as_ref().map(|(_, manifest)| manifest))?;
     }
     nodes::check_alive(view, &request.coordinator)?;
-    let mut package = Package { extra: actor.stamp(), ..new_package(request) };
+    let mut package = Package { ownership: actor.stamp(), records_modes, ..new_package(request) };
     let targets = choose_targets(view, request, &package)?;
     package.targets.clone_from(&targets);
-    package.set_for_all_nodes(request.targets == Targets::Live);
+    package.is_for_all_nodes = request.targets == Targets::Live;
     let txn = TxnBuilder::new()
         .if_absent(&key)
         .if_created_at(&NodeKey::new(&request.coordinator.node), request.coordinator.incarnation);
@@ -129,7 +129,7 @@ pub fn reserve_package(view: &View, request: &Reserve) -> Result<Plan<Reserved>,
         None => txn,
     };
     let txn = remember_request(view, txn, request)?;
-    package.set_records_modes(records_modes);
+
     Ok(txn.put_package(view, &key, &package).returning(Reserved::Started { targets }))
 }
 
@@ -152,6 +152,11 @@ fn new_package(request: &Reserve) -> Package {
         request: request.request.as_ref().map(|(id, _)| id.clone()),
         created_at_ms: request.now_ms,
         from: request.from.clone(),
+        ownership: Default::default(),
+        records_modes: false,
+        is_reused: false,
+        is_for_all_nodes: false,
+        keeps_files: false,
         extra: Default::default(),
     }
 }
@@ -241,7 +246,11 @@ fn take_name(
             format!("package {} exists: {} differs from it only in letter case", held.name, package.name),
         )),
         None => {
-            let record = NameHolder { name: package.name.clone(), extra: actor.stamp() };
+            let record = NameHolder {
+                name: package.name.clone(),
+                ownership: actor.stamp(),
+                extra: Default::default(),
+            };
             Ok(txn.if_absent(&key).put(&key, &record))
         }
     }

@@ -47,7 +47,7 @@ pub fn resolve_for(view: &View, text: &str, audience: &Audience) -> Result<Packa
             )));
         }
     }
-    Ok(PackageRef { id: key.package.clone(), op: package.op.clone() })
+    Ok(PackageRef::new(key.package.clone(), package.op.clone()))
 }
 
 /// Compares a version that is not SemVer with a release. It may be newer if it starts with higher numbers, like `1.1`, `v2` or
@@ -66,7 +66,7 @@ pub fn ready_package(view: &View, package: &PackageId) -> Result<PackageRef, Rej
     if found.state != PackageState::Ready {
         return Err(not_ready(package, &format!("is {}", found.state.as_str())));
     }
-    Ok(PackageRef { id: package.clone(), op: found.value.op })
+    Ok(PackageRef::new(package.clone(), found.value.op))
 }
 
 /// Checks that the package is READY with the expected operation id, and adds the precondition that it is unchanged.

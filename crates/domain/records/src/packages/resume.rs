@@ -84,6 +84,6 @@ pub fn standby(view: &View, found: &Package) -> Result<Option<String>, Rejection
     let mut nodes = nodes::live_nodes(view)?;
     nodes.retain(|(id, _)| id.node != found.coordinator.node && found.targets.contains(&id.node));
     let best =
-        nodes.into_iter().min_by_key(|(id, node)| (node.disk_problem().is_some(), rank(&found.op, &id.node)));
+        nodes.into_iter().min_by_key(|(id, node)| (node.disk_problem.is_some(), rank(&found.op, &id.node)));
     Ok(best.map(|(id, _)| id.node))
 }

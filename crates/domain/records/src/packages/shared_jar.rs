@@ -29,7 +29,7 @@ impl RecordedCopies {
     pub fn of(view: &View, package: &PackageId, found: &Package) -> Result<Self, Rejection> {
         let mut copies = Self::default();
         for (key, copy) in view.under::<CopyKey>(&below(CopyKey::PREFIX, package))? {
-            let writer = NodeRef { node: key.node.clone(), incarnation: copy.incarnation };
+            let writer = NodeRef::new(key.node.clone(), copy.incarnation);
             match copy.state {
                 CopyState::Present if nodes::is_alive(view, &writer)? => copies.holders.push(key.node),
                 CopyState::Failed => copies.failed.push(key.node),
@@ -79,7 +79,7 @@ pub fn shared_jar(
         let Some(found) = found else { continue };
         let recorded = RecordedCopies::of(view, &package, &found)?;
         if recorded.suffice(view, &package, copies, &recorded.holders)? {
-            return Ok(Some(PackageRef { id: package, op: found.value.op }));
+            return Ok(Some(PackageRef::new(package, found.value.op)));
         }
     }
     Ok(None)

@@ -57,7 +57,7 @@ impl Goal {
     pub(super) fn kept(self, package: &Package) -> Self {
         let is_of_a_submission =
             self.spreads && matches!(package.origin, PackageOrigin::Jar | PackageOrigin::Private);
-        if (is_of_a_submission || package.is_for_all_nodes()) && self.copies <= KEPT_COPIES {
+        if (is_of_a_submission || package.is_for_all_nodes) && self.copies <= KEPT_COPIES {
             Self { copies: KEPT_COPIES, spreads: true }
         } else {
             self
@@ -94,10 +94,10 @@ impl Site {
         let is_drained = is_closed && !nodes::is_cordoned(view, name)?;
         Ok(Self {
             host: address.rsplit_once(':').map_or(address, |(host, _)| host).to_ascii_lowercase(),
-            zone: node.labels().remove(Node::ZONE_LABEL),
+            zone: node.labels.get(Node::ZONE_LABEL).cloned(),
             is_leaving: node.stopping || is_closed,
             drained_at: is_drained.then(|| mod_revision(view, &NodeDrainKey { node: name.into() })),
-            is_full: node.disk_problem().is_some(),
+            is_full: node.disk_problem.is_some(),
         })
     }
 }
@@ -222,7 +222,7 @@ mod tests {
             from_bytes(include_bytes!("../../testdata/package-for-all-nodes.json")).unwrap();
         let kept = |package: &Package| Goal::needed(package).kept(package).copies;
         assert_eq!(kept(&package), KEPT_COPIES);
-        package.extra.clear();
+        package.is_for_all_nodes = false;
         assert_eq!(kept(&package), 1);
     }
 }

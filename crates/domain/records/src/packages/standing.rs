@@ -146,7 +146,7 @@ fn status_on(
             (true, false) => format!("not a target: fetch it with metactl icp pull {package} --node {node}"),
         }));
     };
-    let writer = NodeRef { node: node.clone(), incarnation: row.incarnation };
+    let writer = NodeRef::new(node.clone(), row.incarnation);
     if !nodes::is_alive(view, &writer)? {
         return Ok(Some("not alive, or just restarted".to_owned()));
     }

@@ -182,7 +182,7 @@ pub(super) fn copy_status(
     let uses = view.under::<UseKey>(&crate::keys::uses_on(package, node))?;
     let holders: Vec<String> = uses.into_iter().map(|(key, _)| key.holder).collect();
     let alive = match row {
-        Some(row) => nodes::is_alive(view, &NodeRef { node: node.into(), incarnation: row.incarnation })?,
+        Some(row) => nodes::is_alive(view, &NodeRef::new(node.into(), row.incarnation))?,
         None => nodes::current(view, node)?.is_some(),
     };
     Ok(CopyStatus {

@@ -41,13 +41,13 @@ pub struct Judge {
 impl Judge {
     /// Continues from the job's record. A problem that an earlier owner has recorded lasts until samples refute it.
     pub fn new(job: &Job, now_ms: u64) -> Self {
-        let has = |kind| job.problems().iter().any(|problem| problem.kind == kind);
+        let has = |kind: ProblemKind| job.problems.iter().any(|problem| problem.kind == kind);
         let mut restarts = RecentRestarts::default();
         if has(ProblemKind::Restarts) {
             (0..RecentRestarts::COUNT).for_each(|_| restarts.push(now_ms));
         }
         Self {
-            checkpoint_id: job.snapshots().checkpoint.map(|checkpoint| checkpoint.id),
+            checkpoint_id: job.snapshots.checkpoint.as_ref().map(|checkpoint| checkpoint.id),
             is_stalled: has(ProblemKind::StalledCheckpoints),
             is_lagging: has(ProblemKind::GrowingLag),
             restarts,

@@ -70,7 +70,7 @@ impl Needs {
         if let Some(current) = &record.current {
             self.keep_live(current.job.as_str(), &format!("the current job of {name}"));
             // Flink needs it only until the first checkpoint. It stays as the state that a user can go back to.
-            if let SavedState::At(path) = &current.from {
+            if let SavedState::At { path, .. } = &current.from {
                 self.keep_named(path, &format!("the current job of {name} started from it"));
             }
         }
@@ -83,7 +83,7 @@ impl Needs {
             }
             Some((_, StartFrom::Empty)) | None => {}
         }
-        if let SavedState::At(path) = &record.state {
+        if let SavedState::At { path, .. } = &record.state {
             self.keep_named(path, &format!("{name} continues or rolls back from it"));
         }
         // A job guard ends the processes of an application, but nothing ends those on a session cluster.
@@ -114,7 +114,7 @@ impl Needs {
         }
         self.keep_live(id, "its job is live");
         self.add_spec(&job.spec, &format!("job {id} names it"));
-        let requests = job.snapshots().requests;
+        let requests = &job.snapshots.requests;
         for target in requests.iter().filter(|it| it.is_pending()).filter_map(|it| it.target.as_ref()) {
             self.keep_named(target, &format!("job {id} is taking or deleting a savepoint in it"));
         }
@@ -161,7 +161,7 @@ fn keys_in(text: &str) -> impl Iterator<Item = &str> {
 
 /// Returns why the record of a deployment does not tell which of its state is the newest.
 pub(super) fn doubt(name: &str, record: &Deployment) -> Option<String> {
-    let is_newest = |state: &SavedState| matches!(state, SavedState::At(path) if path == NEWEST_STATE);
+    let is_newest = |state: &SavedState| matches!(state, SavedState::At { path, .. } if path == NEWEST_STATE);
     let is_restored = is_newest(&record.state)
         || record.current.as_ref().is_some_and(|it| it.phase.is_confirming() || is_newest(&it.from));
     match &record.state {
@@ -171,6 +171,6 @@ pub(super) fn doubt(name: &str, record: &Deployment) -> Option<String> {
         SavedState::Missing(_) if record.is_stateful() => {
             Some(format!("the state of {name} is missing, and this may replace it"))
         }
-        SavedState::Missing(_) | SavedState::At(_) | SavedState::Empty => None,
+        SavedState::Missing(_) | SavedState::At { .. } | SavedState::Empty => None,
     }
 }

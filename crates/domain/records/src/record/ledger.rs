@@ -4,6 +4,7 @@ use kv_client::Extra;
 use serde::{Deserialize, Serialize};
 
 use super::SkipReason;
+use crate::stored::UnknownFields;
 
 /// What became of the due times of a schedule. Due times that follow each other and had the same end share one span.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +29,9 @@ pub(crate) struct Era {
     pub cron: String,
     pub time_zone: String,
     pub spans: Vec<Span>,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub extra: UnknownFields,
 }
 
 /// The due times from `first` to `last`. It is stored as an array, because a record has hundreds.

@@ -5,15 +5,14 @@
 
 mod access;
 mod deployment;
-pub(crate) mod fields;
 mod flink;
 pub(crate) mod jobs;
 mod ledger;
 mod nodes;
+pub(crate) mod owned;
 mod packages;
 pub(crate) mod runs;
 mod schedule;
-mod unknown;
 
 pub use access::login::{LoginProvider, LoginRule, ProviderSettings, RuleSettings};
 pub use access::quota::{Caps, Quota};
@@ -45,12 +44,12 @@ pub use jobs::fence::{Fence, Witness};
 pub use jobs::history::{OutputTail, Repeat, Repeats, StreamTail};
 pub use jobs::index::{IndexEntry, IndexStatus};
 pub use jobs::job::{Attempt, CancelIntent, Engine, Exit, Job, JobOwner, JobSpec, JobState, Placed};
+pub use jobs::kind::JobKind;
 pub use jobs::resources::{Enforcement, Offer, Resources, Usage};
 pub use jobs::restart::{Backoff, OnLostStore, Restart, RestartStrategy};
-pub use jobs::role::JobRole;
 pub(crate) use jobs::root_cause::error_line;
 pub use jobs::root_cause::root_cause;
-pub use jobs::wait_text::display_wait_reason;
+pub use jobs::wait_reason::{WaitCause, WaitReason};
 pub(crate) use ledger::{Era, Ledger, Mark, Span};
 pub use nodes::capability::{Capabilities, Capability};
 pub use nodes::fault::{Fault, Runtime};
@@ -69,7 +68,7 @@ pub use runs::launch_key::ENV_PREFIX;
 pub(crate) use runs::launch_key::LaunchKey;
 pub(crate) use runs::option_definitions::kebab_case;
 pub use runs::option_definitions::{OptionDefinition, OptionKind};
-pub use runs::options::RunOptions;
+pub use runs::options::{RecordedOptions, RunOptions};
 pub use runs::quantity::approximate_size;
 pub use runs::quantity::{Cpus, Memory, TimeLimit, Utilization};
 pub use runs::run::{

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kv_client::Extra;
+use kv_client::{Extra, Record};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use utoipa::ToSchema;
 
-use super::fields::{fields, is_default};
 use super::{Ledger, RunTemplate, TimeLimit};
 use crate::names::{JobId, PackageId, TriggerId};
+use crate::record::owned::{Ownership, impl_owned};
+use crate::stored::{UnknownFields, is_default};
 
 /// The environment variables with the schedule's name and the due time.
 pub(crate) const SCHEDULE_VARIABLES: [&str; 2] = ["JOB_SCHEDULE", "JOB_SCHEDULED_TIME"];
@@ -216,6 +217,10 @@ pub struct BackfillProgress {
     pub runs: u64,
     /// The number of those that have succeeded.
     pub finished: u64,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    #[schema(ignore)]
+    pub extra: UnknownFields,
 }
 
 /// An active run that no node can start, however long it waits.
@@ -224,6 +229,9 @@ pub(crate) struct Stall {
     pub job: JobId,
     pub trigger: TriggerId,
     pub reason: String,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub extra: UnknownFields,
 }
 
 /// A run that is admitted at each due time. [`crate::schedules`] describes how.
@@ -269,7 +277,19 @@ pub struct Schedule {
     pub last_backfill: Option<BackfillProgress>,
     #[serde(default)]
     pub(crate) ledger: Ledger,
-    /// The creator, and fields of newer writers.
+    /// The creator and the team.
+    #[serde(flatten)]
+    pub ownership: Ownership,
+    /// The directories with the state that its runs start from.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub readable_state: BTreeSet<String>,
+    /// The private packages that it may use beyond its owner's rights. `None` in a record of 0.3.0 that is not migrated yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) kept_packages: Option<BTreeSet<super::PackageRef>>,
+    /// Its next due time before each of the last times that it was returned to the present.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) rewound_from: Vec<u64>,
+    /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,
 }
@@ -297,20 +317,19 @@ pub struct DeletedSchedule {
     pub(crate) sequence: u32,
     pub(crate) history: Vec<ScheduleEntry>,
     pub(crate) ledger: Ledger,
+    /// The creator and the team.
+    #[serde(flatten)]
+    pub ownership: Ownership,
+    /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub(crate) extra: Extra,
 }
 
-fields!(DeletedSchedule with Creator {});
+impl Record for DeletedSchedule {}
+impl_owned!(DeletedSchedule);
 
-fields!(Schedule with Creator {
-    /// Returns the directories with the state that its runs start from.
-    "readable_state": BTreeSet<String> => pub readable_state, pub(crate) set_readable_state;
-    /// The private packages that it may use beyond its owner's rights. `None` in a record of 0.3.0 that is not migrated yet.
-    "kept_packages": Option<BTreeSet<super::PackageRef>> => pub(crate) kept_packages, pub(crate) set_kept_packages;
-    /// Its next due time before each of the last times that it was returned to the present.
-    "rewound_from": Vec<u64> => pub(crate) rewound_from, pub(crate) set_rewound_from;
-});
+impl Record for Schedule {}
+impl_owned!(Schedule);
 
 impl Schedule {
     /// Iterates over its jobs that are not known to have ended.

@@ -8,7 +8,7 @@ use super::submission::{Admission, Admitted, Submission};
 use crate::keys::{JobKey, NodeKey, PinKey, RunOwnerKey};
 use crate::packages::{guard_ready, resembles_deployment};
 use crate::plan::{Plan, TxnBuilder};
-use crate::record::{Application, Hold, Job, Phase, Pin, Run, RunOwner};
+use crate::record::{Application, Hold, Job, JobKind, Phase, Pin, Run, RunOwner};
 use crate::rejection::{Class, Rejection};
 use crate::view::View;
 use crate::{applications, nodes, secrets};
@@ -55,12 +55,8 @@ pub fn admit_run(view: &View, request: &Admission) -> Result<Plan<Admitted>, Rej
     txn = secrets::grant(txn, &request.job, secret_names, rights_of);
 
     // The run, its job, and its owner. The owner's key expires with the dispatcher's lease, and another one then adopts the run.
-    let mut extra = request.submission.actor.stamp();
-    extra.extend(options.stated());
-    let mut run = Run { extra, ..new_run(request) };
-    run.set_started_by(request.started_by.as_deref());
     let job = new_job(view, request)?;
-    run.set_code(job.code());
+    let run = new_run(request, &job);
     let owner = RunOwner {
         node: dispatcher.node.clone(),
         incarnation: dispatcher.incarnation,
@@ -69,7 +65,7 @@ pub fn admit_run(view: &View, request: &Admission) -> Result<Plan<Admitted>, Rej
     let admitted = Admitted {
         job: request.job.clone(),
         program: Some(request.spec.program.clone()),
-        code: job.code(),
+        code: job.code.clone(),
         new: true,
     };
     Ok(txn
@@ -83,9 +79,8 @@ pub fn admit_run(view: &View, request: &Admission) -> Result<Plan<Admitted>, Rej
 pub(crate) fn new_job(view: &View, request: &Admission) -> Result<Job, Rejection> {
     let options = request.submission.options.clone().validated()?;
     let mut job = Job::new(request.spec.clone(), request.submission.trigger.clone(), request.now_ms);
-    job.extra = request.submission.actor.stamp();
-    job.extra.extend(options.stated());
-    job.set_flinks_parallelism(leaves_parallelism_to_flink(request));
+    job.ownership = request.submission.actor.stamp();
+    job.uses_flinks_parallelism = leaves_parallelism_to_flink(request);
     if options.is_application() {
         let size = applications::size(&request.spec.configuration, request.spec.parallelism, &options)?;
         // The adaptive scheduler starts with the slots that there are.
@@ -96,31 +91,28 @@ pub(crate) fn new_job(view: &View, request: &Admission) -> Result<Job, Rejection
         // may need it. The job's owner later releases the slots that stay empty.
         let scaled = Some(request.managed.scaling.status.slots).filter(|slots| *slots > 0);
         let slots = scaled.map_or(graph_slots, |slots| slots.max(request.spec.parallelism));
-        job.set_application(Some(Application {
-            slots,
-            graph_slots,
-            is_check: request.managed.is_check,
-            ..size
-        }));
-        job.set_state_check(request.managed.state_check.clone());
-        job.set_hold(request.managed.is_held.then_some(Hold::Starting));
-        job.set_readable_state(request.readable_state.clone());
-        job.set_state_name(request.managed.state_name.clone());
+        let hold = request.managed.is_held.then_some(Hold::Starting);
+        let application = Box::new(Application { slots, graph_slots, hold, ..size });
+        job.kind = if request.managed.is_check {
+            JobKind::Check(application)
+        } else {
+            JobKind::Application(application)
+        };
+        job.state_check = request.managed.state_check.clone();
+
+        job.readable_state = request.readable_state.clone();
+        job.state_name = request.managed.state_name.clone();
         job.spec.restart = applications::JOB_MANAGER_RESTARTS;
     }
-    job.set_accepted_by(Some(&request.dispatcher.node));
-    job.set_started_by(request.started_by.as_deref());
-    job.set_code(Some(identify(
-        view,
-        &request.submission.stated,
-        &request.spec,
-        request.jar_name.as_deref(),
-    )?));
-    job.set_membership(request.managed.membership.clone());
-    job.set_state_policy(request.managed.state_policy.clone());
-    job.set_scaling(request.managed.scaling.clone());
-    job.set_failed_on(request.managed.failed_on.clone());
+    job.accepted_by = Some(request.dispatcher.node.clone());
+    job.started_by = request.started_by.clone();
+    job.code = Some(identify(view, &request.submission.stated, &request.spec, request.jar_name.as_deref())?);
+    job.membership = request.managed.membership.clone();
+    job.state_policy = request.managed.state_policy.clone();
+    *job.scaling = request.managed.scaling.clone();
+    job.failed_on = request.managed.failed_on.clone();
     job.require(request.requires.clone());
+    job.options = options;
     Ok(job)
 }
 
@@ -156,7 +148,7 @@ fn pin_packages(view: &View, mut txn: TxnBuilder, request: &Admission) -> Result
     Ok(txn)
 }
 
-fn new_run(request: &Admission) -> Run {
+fn new_run(request: &Admission, job: &Job) -> Run {
     Run {
         stated: request.submission.stated.clone(),
         program: request.spec.program.clone(),
@@ -170,6 +162,12 @@ fn new_run(request: &Admission) -> Run {
         accepted_at_ms: request.now_ms,
         accepted_by: request.dispatcher.node.clone(),
         completed_at_ms: None,
+        ownership: job.ownership.clone(),
+        options: job.options.clone(),
+        started_by: job.started_by.clone(),
+        code: job.code.clone(),
+        is_held: false,
+        inputs_withheld: false,
         extra: Default::default(),
     }
 }

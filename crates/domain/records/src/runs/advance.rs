@@ -5,7 +5,6 @@ use kv_types::{LeaseId, Revision};
 
 use crate::keys::{JobKey, RunKey, RunOwnerKey, RunTokenKey};
 use crate::names::TriggerId;
-use crate::ownership::inherit;
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{
     Exit, ExitClass, FailureCause, Job, JobState, Phase, Run, RunResult, RunToken, TokenEnd,
@@ -92,6 +91,7 @@ fn result(job: Option<&Stored<Job>>, run: &Run) -> Option<RunResult> {
         return Some(RunResult::FailureCause(FailureCause {
             class: ExitClass::JobRecordLost.to_string(),
             stack_trace: format!("the record of job {} is missing", run.job),
+            extra: Default::default(),
         }));
     };
     if job.is_created() {
@@ -123,7 +123,7 @@ fn cause(job: &Job, exit: Option<&Exit>) -> FailureCause {
         lines.push(format!("killed by signal {signal}"));
     }
     lines.extend(exit.map(|exit| exit.text.clone()).filter(|text| !text.is_empty()));
-    FailureCause { class, stack_trace: lines.join("\n") }
+    FailureCause { class, stack_trace: lines.join("\n"), extra: Default::default() }
 }
 
 fn complete(
@@ -143,18 +143,10 @@ fn complete(
     record.completed_at_ms = Some(request.now_ms);
     record.waiting = None;
     record.attempts = job.map_or(run.attempts, |job| job.attempt);
-    let mut remembered = RunToken {
-        stated: run.stated.clone(),
-        job: run.job.clone(),
-        end: TokenEnd::Completed(result.clone()),
-        ended_at_ms: request.now_ms,
-        accepted_at_ms: run.accepted_at_ms,
-        accepted_by: run.accepted_by.clone(),
-        extra: inherit(&run.value, run.options().fields()),
-    };
     let is_held = job.is_some_and(|job| !job.state.is_terminal());
-    record.set_held(is_held);
-    remembered.set_held(is_held);
+    record.is_held = is_held;
+    let remembered =
+        RunToken { is_held, ..RunToken::of(run, TokenEnd::Completed(result.clone()), request.now_ms) };
     let lease = |retention| if is_held { 0 } else { retention };
     // The result is final, so the job's record may change concurrently. Only its absence needs a precondition.
     let txn = if job.is_none() { txn.if_absent(&job_key) } else { txn };

@@ -16,7 +16,7 @@ pub(super) fn identify(
     jar_name: Option<&str>,
 ) -> Result<RunCode, Rejection> {
     let name = jar_name.map(|name| name.chars().take(MAX_NAME_CHARS).collect());
-    let jar = stated.jar_digest.clone().map(|digest| JarCode { name, digest });
+    let jar = stated.jar_digest.clone().map(|digest| JarCode { name, digest, extra: Default::default() });
     let mut packages = Vec::new();
     for package in &spec.class_path {
         // With another operation id, the version was created again and may have other files.
@@ -25,12 +25,13 @@ pub(super) fn identify(
             name: package.id.name.clone(),
             version: package.id.version.clone(),
             digest: record.and_then(|record| record.value.manifest),
+            extra: Default::default(),
         };
         if !packages.contains(&code) {
             packages.push(code);
         }
     }
-    Ok(RunCode { jar, packages })
+    Ok(RunCode { jar, packages, extra: Default::default() })
 }
 
 impl RunTemplate {

@@ -30,11 +30,11 @@ pub fn find_admitted(view: &View, submission: &Submission) -> Result<Option<Admi
     actor.check_run(view, trigger)?;
     if let Some(run) = view.get(&RunKey::new(trigger))? {
         let first = First { stated: &run.stated, at_ms: run.accepted_at_ms, by: &run.accepted_by };
-        same_request(trigger, &first, stated, differing_options(&run.options(), options))?;
+        same_request(trigger, &first, stated, differing_options(&run.options, options))?;
         return Ok(Some(Admitted {
             job: run.job.clone(),
             program: Some(run.program.clone()),
-            code: run.code(),
+            code: run.code.clone(),
             new: false,
         }));
     }
@@ -51,8 +51,8 @@ pub fn find_admitted(view: &View, submission: &Submission) -> Result<Option<Admi
     let first_request = first_request(&token, stated);
     let first = First { stated: &first_request, at_ms: token.accepted_at_ms, by: &token.accepted_by };
     // An option that the token's writer did not record matches, because an equal retry must succeed.
-    let mut differing = differing_options(&token.options(), options);
-    differing.retain(|name, _| token.extra.contains_key(name));
+    let mut differing = differing_options(&token.options, options);
+    differing.retain(|name, _| token.options.is_recorded(name));
     same_request(trigger, &first, stated, differing)?;
     Ok(Some(Admitted { job: token.job.clone(), program: None, code: None, new: false }))
 }

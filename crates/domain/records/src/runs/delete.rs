@@ -8,9 +8,8 @@ use kv_types::LeaseId;
 use crate::jobs::{Cancel, CancelResponse, cancel_live};
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, RunKey, RunOwnerKey, RunTokenKey};
 use crate::names::{JobId, TriggerId};
-use crate::ownership::inherit;
 use crate::plan::{Plan, TxnBuilder};
-use crate::record::{Phase, Run, RunToken, TokenEnd};
+use crate::record::{Phase, RecordedOptions, Run, RunToken, TokenEnd};
 use crate::rejection::Rejection;
 use crate::view::View;
 
@@ -42,15 +41,12 @@ pub fn delete(view: &View, request: &Delete) -> Result<Plan<Deleted>, Rejection>
     let (run_key, token_key) = (RunKey::new(&request.trigger), RunTokenKey::new(&request.trigger));
     let token = view.get(&token_key)?;
     let Some(run) = view.get(&run_key)? else { return delete_token(view, request, &token_key, token) };
-    let tombstone = RunToken {
-        stated: run.stated.clone(),
-        job: run.job.clone(),
-        end: TokenEnd::Deleted,
-        ended_at_ms: request.now_ms,
-        accepted_at_ms: run.accepted_at_ms,
-        accepted_by: run.accepted_by.clone(),
-        extra: inherit(&run.value, token.as_ref().map(|token| token.extra.clone()).unwrap_or_default()),
-    };
+    let mut tombstone = RunToken::of(&run, TokenEnd::Deleted, request.now_ms);
+    // No retry is compared with a tombstone, so it records only what the token has.
+    tombstone.options = RecordedOptions::default();
+    if let Some(RunToken { options, is_held, extra, .. }) = token.as_deref().cloned() {
+        tombstone = RunToken { options, is_held, extra, ..tombstone };
+    }
     let txn = TxnBuilder::new()
         .if_unchanged(&run_key, &run)
         .if_unchanged(&token_key, token.as_ref())
@@ -63,7 +59,7 @@ pub fn delete(view: &View, request: &Delete) -> Result<Plan<Deleted>, Rejection>
 
 /// A tombstone stays held like the token that it replaces, because the job keeps running.
 fn lease_of(tombstone: &RunToken, request: &Delete) -> LeaseId {
-    if tombstone.is_held() { 0 } else { request.token_retention }
+    if tombstone.is_held { 0 } else { request.token_retention }
 }
 
 /// Handles a run of which only the token is left: its record has expired, or it was already deleted.

@@ -1,6 +1,6 @@
 //! Keeps a completed run and its token from expiring while the job lives (P3).
 //!
-//! Such records are *held*: they have no lease, and a mark in `extra`. A run is held when it completes. A node
+//! Such records are *held*: they have no lease, and the mark `is_held`. A run is held when it completes. A node
 //! may not write runs, so a dispatcher calls [`release`] after the job's end, which starts the retention. [`hold`] covers
 //! the records that were written with a lease, such as the tombstone of a run that is deleted while its job is stopping.
 
@@ -19,12 +19,12 @@ use crate::view::View;
 /// Scope: [`crate::Scope::run`] and the job.
 pub fn hold(view: &View, id: &JobId) -> Result<Plan<bool>, Rejection> {
     let job = view.get(&JobKey::new(id))?;
-    let Some(job) = job.filter(|job| !job.state.is_terminal() && !job.role().is_auxiliary()) else {
+    let Some(job) = job.filter(|job| !job.state.is_terminal() && !job.kind.is_auxiliary()) else {
         return Ok(Plan::already(false));
     };
     let run = view.get(&RunKey::new(&job.trigger))?;
     Ok(match view.get(&RunTokenKey::new(&job.trigger))? {
-        Some(token) if token.lease == 0 && token.is_held() => Plan::already(true),
+        Some(token) if token.lease == 0 && token.is_held => Plan::already(true),
         Some(token) => rewrite(&job.trigger, run.as_ref(), &token, None).returning(true),
         None => Plan::already(false),
     })
@@ -38,7 +38,7 @@ pub fn release(
     run_retention: LeaseId,
     token_retention: LeaseId,
 ) -> Result<Plan<bool>, Rejection> {
-    let Some(token) = view.get(&RunTokenKey::new(trigger))?.filter(|token| token.is_held()) else {
+    let Some(token) = view.get(&RunTokenKey::new(trigger))?.filter(|token| token.is_held) else {
         return Ok(Plan::already(false));
     };
     let job = view.get(&JobKey::new(&token.job))?;
@@ -58,19 +58,19 @@ fn rewrite(
 ) -> TxnBuilder {
     let ((run_lease, token_lease), key) = (leases.unwrap_or_default(), RunTokenKey::new(trigger));
     let mut record = token.value.clone();
-    record.set_held(leases.is_none());
+    record.is_held = leases.is_none();
     let txn = TxnBuilder::new().if_unchanged(&key, token).if_unchanged(&RunKey::new(trigger), run);
     let txn = txn.put_leased(&key, &record, token_lease);
     let Some(run) = run.filter(|run| run.phase == Phase::Completed) else { return txn };
     let mut record = run.value.clone();
-    record.set_held(leases.is_none());
+    record.is_held = leases.is_none();
     txn.put_completed_run(trigger, &record, run_lease)
 }
 
 /// Returns the request that `retry` must equal. The fields that a rebuilt token lacks are taken from `retry`.
 pub(super) fn first_request(token: &RunToken, retry: &StatedRequest) -> StatedRequest {
     let known = token.stated.clone();
-    if !token.is_rebuilt() {
+    if !token.is_rebuilt {
         return known;
     }
     StatedRequest {

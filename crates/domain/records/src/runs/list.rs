@@ -50,6 +50,6 @@ pub fn runs(view: &View) -> Result<Vec<RunView>, Rejection> {
 fn join(view: &View, trigger: TriggerId, run: Stored<Run>) -> Result<RunView, Rejection> {
     let owner = view.readable(&RunOwnerKey::new(&trigger))?;
     let epoch = owner.as_ref().map(|owner| owner.create_revision);
-    let owner = owner.map(|owner| NodeRef { node: owner.node.clone(), incarnation: owner.incarnation });
+    let owner = owner.map(|owner| NodeRef::new(owner.node.clone(), owner.incarnation));
     Ok(RunView { trigger, run, owner, epoch })
 }

@@ -6,7 +6,7 @@ use crate::names::{JobId, TriggerId};
 use crate::nodes::failing::{APPLICATIONS, FailingReconcilers, PLACEMENT, RUNS};
 use crate::ownership::Owned;
 use crate::record::{
-    FailureCause, Hold, JobState, Phase, Run, RunOptions, RunResult, RunToken, TokenEnd, display_wait_reason,
+    FailureCause, Hold, JobState, Phase, Run, RunOptions, RunResult, RunToken, TokenEnd, WaitReason,
 };
 use crate::rejection::Rejection;
 use crate::view::View;
@@ -94,7 +94,7 @@ impl RunState {
         let (waiting, job_error) = match &job {
             Some(job) => (job.waits_for(view, now_ms), None),
             None => (
-                run.as_ref().and_then(|run| run.waiting.as_deref()).map(display_wait_reason),
+                run.as_ref().and_then(|run| run.waiting.as_ref()).map(WaitReason::message),
                 view.read_error(&JobKey::new(id)).ok().flatten().map(|error| error.to_string()),
             ),
         };
@@ -144,9 +144,13 @@ impl RunState {
 
     /// Returns the options that the run was submitted with, from whichever record is left.
     pub fn options(&self) -> RunOptions {
-        let of_run =
-            || self.run.as_ref().map(Run::options).or_else(|| self.token.as_ref().map(RunToken::options));
-        self.job.as_ref().map(|job| job.job.options()).or_else(of_run).unwrap_or_default()
+        let of_run = || {
+            self.run
+                .as_ref()
+                .map(|run| run.options.clone())
+                .or_else(|| self.token.as_ref().map(|token| RunOptions::clone(&token.options)))
+        };
+        self.job.as_ref().map(|job| job.job.options.clone()).or_else(of_run).unwrap_or_default()
     }
 }
 

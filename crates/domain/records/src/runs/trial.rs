@@ -7,7 +7,7 @@ use crate::applications::{FEWER_SLOTS, jvm_port};
 use crate::jobs::why_unplaceable;
 use crate::keys::{PackageKey, SecretKey};
 use crate::names::JobId;
-use crate::record::{Capabilities, TimeLimit, display_wait_reason};
+use crate::record::{Capabilities, TimeLimit};
 use crate::rejection::Rejection;
 use crate::view::{Scope, View};
 use crate::{nodes, quotas};
@@ -107,7 +107,7 @@ impl Trial {
         check.submission.options.time_limit = Some(self.timeout);
         let cause = why_unplaceable(view, (&check.job, &new_job(view, &check)?), None, check.now_ms)?;
         cause.map_or(Ok(check), |cause| {
-            Err(Rejection::wrong_state(format!("cannot plan the job: {}", display_wait_reason(&cause.text))))
+            Err(Rejection::wrong_state(format!("cannot plan the job: {}", cause.reason.message())))
         })
     }
 
@@ -115,8 +115,7 @@ impl Trial {
         let Some(line) = &self.request.submission.options.flink_version else { return Ok(None) };
         let mut needed = Capabilities::default();
         needed.insert_flink(line);
-        let is_installed =
-            nodes::live_nodes(view)?.iter().any(|(_, node)| node.capabilities().covers(&needed));
+        let is_installed = nodes::live_nodes(view)?.iter().any(|(_, node)| node.capabilities.covers(&needed));
         Ok((!is_installed).then(|| {
             format!("no node has Flink {line}: change flink-version, or add it to engine.flink.other-homes")
         }))
@@ -126,7 +125,7 @@ impl Trial {
         let job = new_job(view, &self.request)?;
         let cause = why_unplaceable(view, (&self.request.job, &job), replaced, self.request.now_ms)?;
         let slots = job.application().map_or(0, |application| application.graph_slots);
-        Ok(cause.map(|cause| match display_wait_reason(&cause.text) {
+        Ok(cause.map(|cause| match cause.reason.message() {
             text if slots > 0 => graph_too_large(slots, job.spec.parallelism, &text),
             text => text,
         }))

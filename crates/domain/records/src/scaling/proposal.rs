@@ -122,7 +122,7 @@ impl Proposal {
         for (vertex, _) in self.changes().filter(|(vertex, to)| *to > vertex.parallelism) {
             let is_judged = baselines.get(&vertex.id).is_none_or(|known| known.has_helped.is_some());
             if let Some(measured) = self.throughput.get(&vertex.id).filter(|_| is_judged) {
-                baselines.insert(vertex.id.clone(), Baseline { at_ms, ..*measured });
+                baselines.insert(vertex.id.clone(), Baseline { at_ms, ..measured.clone() });
             }
         }
     }

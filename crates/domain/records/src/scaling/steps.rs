@@ -18,10 +18,10 @@ const DECISIONS_IN_JOB: usize = 3;
 
 /// Returns why Flink must not restart the job's tasks now (P9).
 pub fn obstacle(job: &Job) -> Option<String> {
-    let snapshots = job.snapshots();
+    let snapshots = &job.snapshots;
     if snapshots.interval_ms.is_none() || job.state == JobState::Cancelling || snapshots.stopped {
         Some("the job is starting or stopping".to_owned())
-    } else if job.tracking().backend.is_some_and(|backend| backend.is_batch) {
+    } else if job.tracking.backend.as_ref().is_some_and(|backend| backend.is_batch) {
         Some("it is a batch job".to_owned())
     } else if snapshots.pending().is_some() {
         Some("a savepoint is in progress".to_owned())
@@ -42,7 +42,7 @@ pub fn request_rescale(view: &View, id: &JobId, request: &RescaleRequest) -> Res
     }
     job.application().iter().try_for_each(|it| applications::check_count(it, request.parallelism))?;
     let mut record = job.value.clone();
-    record.set_scaling(JobScaling { request: Some(request.clone()), ..job.scaling() });
+    record.scaling.request = Some(request.clone());
     let txn = TxnBuilder::new().if_unchanged(&JobKey::new(id), &job).put_job(id, Some(&job.value), &record);
     Ok(txn.wake_node(id, &job).returning(()))
 }
@@ -55,9 +55,9 @@ pub fn update_scaling(
     change: impl FnOnce(&mut JobScaling),
 ) -> Result<Plan<()>, Rejection> {
     update(view, id, epoch, 0, |job| {
-        let mut scaling = job.scaling();
+        let mut scaling = job.scaling.clone();
         change(&mut scaling);
-        job.set_scaling(scaling);
+        job.scaling = scaling;
     })
 }
 
@@ -89,7 +89,7 @@ pub struct Decision {
 pub fn decide(view: &View, id: &JobId, epoch: Revision, decision: &Decision) -> Result<Plan<()>, Rejection> {
     let Decision { granted, shortage, request, follows, now_ms } = decision;
     update(view, id, epoch, 0, |job| {
-        let (mut scaling, is_rescale) = (job.scaling(), granted.changes().next().is_some());
+        let (mut scaling, is_rescale) = (job.scaling.clone(), granted.changes().next().is_some());
         let is_wanted = scaling.request == *request && (request.is_some() || scaling.applies());
         if !is_wanted || scaling.status.last_number() != *follows || (is_rescale && obstacle(job).is_some()) {
             return;
@@ -114,7 +114,7 @@ pub fn decide(view: &View, id: &JobId, epoch: Revision, decision: &Decision) -> 
             status.advice = None;
         }
         scaling.request = None;
-        job.set_scaling(scaling);
+        job.scaling = scaling;
     })
 }
 
@@ -130,17 +130,17 @@ pub fn release(
     update(view, id, epoch, 0, |job| {
         // A generation with another parallelism may have been applied since the owner looked.
         let Some(mut application) =
-            job.application().filter(|it| it.running_parallelism == job.spec.parallelism)
+            job.application().filter(|it| it.running_parallelism == job.spec.parallelism).cloned()
         else {
             return;
         };
-        let least = if job.scaling().status.parallelism.is_empty() { application.graph_slots } else { 0 };
+        let least = if job.scaling.status.parallelism.is_empty() { application.graph_slots } else { 0 };
         application.slots = slots.max(least).min(application.slots_for(job.spec.parallelism));
-        let wanted = application.task_managers_for(job.spec.parallelism);
+        let wanted = job.wanted_task_managers(&application);
         let surplus = application.task_managers.len().saturating_sub(wanted);
         let leaving = application.task_managers.iter().rev().filter(|number| spare.contains(number));
         let leaving: Vec<u32> = leaving.take(surplus).copied().collect();
         application.retain_task_managers(|number| !leaving.contains(&number));
-        job.set_application(Some(application));
+        job.update_application(application);
     })
 }

@@ -290,7 +290,7 @@ impl Step<'_> {
             let mut request = run.admission(wanted.trigger.clone(), job.clone(), holder, tick);
             request.submission.actor = self.record.actor();
             request.managed.rights_of = OwnerRights::of_schedule(&self.record).owner().map(Into::into);
-            request.readable_state = self.record.readable_state();
+            request.readable_state = self.record.readable_state.clone();
             request.started_by.clone_from(&wanted.by);
             admit_run(view, &request)
         });

@@ -192,6 +192,7 @@ impl Schedule {
             last: *due_times.last()?,
             runs: due_times.len() as u64,
             finished: 0,
+            extra: Default::default(),
         });
         self.remember(request, None);
         self.last_backfill.clone()

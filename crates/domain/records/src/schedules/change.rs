@@ -206,7 +206,7 @@ fn decide(view: &View, request: &ScheduleRequest) -> Result<(Schedule, ScheduleC
         (before, ScheduleChange::Apply(policy, run)) => {
             let mut record = apply(view, before, request, (policy, run), &mut changed)?;
             if let Some(directories) = &request.readable_state {
-                record.set_readable_state(directories.clone());
+                record.readable_state = directories.clone();
             }
             changed.warnings.extend(cron_fields::warning(&policy.cron));
             record
@@ -316,11 +316,15 @@ impl Schedule {
             outdated: Vec::new(),
             last_backfill: None,
             ledger: Default::default(),
-            extra: request.actor.stamp(),
+            ownership: request.actor.stamp(),
+            readable_state: Default::default(),
+            kept_packages: None,
+            rewound_from: Vec::new(),
+            extra: Default::default(),
         };
         record.ledger.begin_era(policy);
         if record.owned_by().is_some() {
-            record.set_kept_packages(Some(Default::default()));
+            record.kept_packages = Some(Default::default());
         }
         record
     }

@@ -28,8 +28,10 @@ pub(super) fn delete(view: &View, request: &ScheduleRequest) -> Result<Plan<Sche
         if let Ok(table) = record.timetable() {
             record.resume(&table, request.now_ms);
             changed.warnings = record.withdraw(&table, &deleted(), request.now_ms);
-            let Schedule { policy, handled_ms, next_ms, sequence, history, ledger, extra, .. } = record;
-            let remains = DeletedSchedule { policy, handled_ms, next_ms, sequence, history, ledger, extra };
+            let Schedule { policy, handled_ms, next_ms, sequence, history, ledger, ownership, extra, .. } =
+                record;
+            let remains =
+                DeletedSchedule { policy, handled_ms, next_ms, sequence, history, ledger, ownership, extra };
             txn = txn.put_leased(&DeletedScheduleKey::new(&request.name), &remains, request.retention);
         }
         pins

@@ -113,7 +113,12 @@ impl Ledger {
     pub(crate) fn begin_era(&mut self, SchedulePolicy { cron, time_zone, .. }: &SchedulePolicy) {
         let before = self.eras.last().and_then(Era::table);
         let earlier = self.eras.extract_if(.., |era| (&era.cron, &era.time_zone) == (cron, time_zone)).next();
-        let new = || Era { cron: cron.clone(), time_zone: time_zone.clone(), spans: Vec::new() };
+        let new = || Era {
+            cron: cron.clone(),
+            time_zone: time_zone.clone(),
+            spans: Vec::new(),
+            extra: Default::default(),
+        };
         self.eras.push(earlier.unwrap_or_else(new));
         if let Some((table, horizon)) = before.zip(self.horizon_ms) {
             self.forget_until(&table, horizon);

@@ -30,10 +30,10 @@ impl Schedule {
         if !self.is_ahead(table, now_ms) {
             return;
         }
-        let mut origins = self.rewound_from();
+        let mut origins = self.rewound_from.clone();
         origins.extend(self.next_ms);
         keep_last(&mut origins, MAX_REWINDS);
-        self.set_rewound_from(origins);
+        self.rewound_from = origins;
         self.handled_ms = self.handled_ms.min(now_ms);
         self.next_ms = table.after(now_ms);
         self.ledger.rewind(table, now_ms);
@@ -43,9 +43,9 @@ impl Schedule {
     /// Skips to where the schedule was before a rewind, if the calendar has jumped back there.
     pub(super) fn undo_rewind(&mut self, table: &Timetable, now_ms: u64) -> Option<ScheduleEntry> {
         let (ahead, reached): (Vec<_>, Vec<_>) =
-            self.rewound_from().into_iter().partition(|origin_ms| passes_over(table, *origin_ms, now_ms));
+            self.rewound_from.iter().copied().partition(|origin_ms| passes_over(table, *origin_ms, now_ms));
         let origin_ms = reached.into_iter().max()?;
-        self.set_rewound_from(ahead);
+        self.rewound_from = ahead;
         self.next_ms.filter(|next_ms| next_ms.saturating_add(JUMP_MS) < now_ms)?;
         let why = (SkipReason::Duplicate, "the clocks were behind, and it was handled before".to_owned());
         self.skip_until(table, origin_ms - 1, why, now_ms)

@@ -37,7 +37,7 @@ pub(super) fn check_run(name: &str, run: &RunTemplate, table: &Timetable) -> Res
     if let Some(variable) = SCHEDULE_VARIABLES.iter().find(is_set) {
         return Err(Rejection::bad_request(format!("the schedule sets the environment variable {variable}")));
     }
-    let options = at(name, run, table, 0)?.options.validated();
+    let options = at(name, run, table, 0)?.options.known.validated();
     options.map(drop).map_err(|error| Rejection::bad_request(format!("{error}; a schedule adds one label")))
 }
 

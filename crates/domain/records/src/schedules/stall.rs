@@ -1,6 +1,5 @@
 //! Finds a run that no node can start, and replaces it once the schedule's `run` has changed.
 
-use crate::jobs::is_queued;
 use crate::keys::JobKey;
 use crate::names::JobId;
 use crate::record::{Job, JobState, ManualRun, Mark, Schedule, ScheduleEntry, ScheduleOutcome, Stall};
@@ -10,7 +9,7 @@ use crate::view::View;
 /// Returns why a job has never started, unless it only waits for its turn.
 pub fn why_stalled(job: &Job) -> Option<&str> {
     let is_unstarted = job.state == JobState::Initializing && job.attempt == 0 && job.placed.is_none();
-    job.waiting.as_deref().filter(|reason| is_unstarted && !is_queued(reason))
+    job.waiting.as_ref().filter(|reason| is_unstarted && !reason.cause().is_queued()).map(|reason| &**reason)
 }
 
 impl Schedule {
@@ -21,7 +20,8 @@ impl Schedule {
         for entry in self.history.iter().filter(|entry| entry.outcome == ScheduleOutcome::Active) {
             let Some((job, trigger)) = entry.job.clone().zip(entry.trigger_id.clone()) else { continue };
             if let Some(reason) = view.readable(&JobKey::new(&job))?.as_deref().and_then(why_stalled) {
-                self.stall = Some(Stall { job, trigger, reason: reason.to_owned() });
+                self.stall =
+                    Some(Stall { job, trigger, reason: reason.to_owned(), extra: Default::default() });
                 break;
             }
         }

@@ -191,7 +191,7 @@ pub(crate) fn are_needed(job: &Job) -> bool {
 }
 
 fn grant_of(view: &View, id: &JobId, job: &Job) -> Option<Stored<SecretGrant>> {
-    let holder = job.task_manager().map_or_else(|| id.clone(), |it| it.application);
+    let holder = job.task_manager().map_or_else(|| id.clone(), |it| it.application.clone());
     view.readable(&SecretGrantKey { job: holder }).ok().flatten()
 }
 
@@ -284,7 +284,8 @@ pub(crate) fn seal(
     cipher: &dyn Cipher,
 ) -> Result<TxnBuilder, Rejection> {
     let registration = view.get(&NodeKey { node: node.into() })?;
-    let recipient = registration.as_ref().and_then(|found| Some((found.sealing_key()?, found.lease)));
+    let recipient =
+        registration.as_ref().and_then(|found| Some((found.sealing_key.as_deref()?, found.lease)));
     let (key, lease) =
         recipient.ok_or_else(|| Rejection::not_yet(format!("node {node} has no key for secrets")))?;
     let needed = if are_needed(job) {
@@ -362,10 +363,13 @@ pub fn put(view: &View, request: &PutSecret) -> Result<Plan<()>, Rejection> {
     if stored.as_ref().is_some_and(|stored| stored.value == request.value) {
         return Ok(Plan::already(()));
     }
-    let (allowed, extra) =
-        stored.map_or_else(|| (BTreeSet::new(), request.actor.stamp()), |it| (it.allowed, it.extra));
+    let (allowed, ownership, extra) = match stored {
+        Some(stored) => (stored.allowed, stored.ownership, stored.extra),
+        None => (BTreeSet::new(), request.actor.stamp(), Default::default()),
+    };
     let allowed = request.allowed.clone().unwrap_or(allowed);
-    let record = Secret { value: request.value.clone(), allowed, updated_at_ms: request.now_ms, extra };
+    let record =
+        Secret { value: request.value.clone(), allowed, updated_at_ms: request.now_ms, ownership, extra };
     Ok(retired::retire(TxnBuilder::new().if_unchanged_since(view, &key).put(&key, &record), view, &key)?
         .returning(()))
 }

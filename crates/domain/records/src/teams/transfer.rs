@@ -82,7 +82,8 @@ impl Transfer {
         let mut transfer = Self {
             from: from.to_owned(),
             to: team_owner(team),
-            client_secret: provider.and_then(|(_, provider)| provider.value.settings.client_secret_name),
+            client_secret: provider
+                .and_then(|(_, provider)| provider.value.settings.known.client_secret_name),
             ..Self::default()
         };
         for (key, record) in view.all::<DeploymentKey>()? {
@@ -97,7 +98,7 @@ impl Transfer {
                         view,
                         &key.describe(),
                         &generation.run,
-                        record.kept_packages(),
+                        record.kept_packages.clone(),
                     )?;
                 }
             }
@@ -106,7 +107,7 @@ impl Transfer {
         for (key, record) in view.all::<ScheduleKey>()? {
             transfer.add_use(&record.value, &record.run, record.user.as_ref());
             if transfer.takes(&record.value) {
-                transfer.check_packages(view, &key.describe(), &record.run, record.kept_packages())?;
+                transfer.check_packages(view, &key.describe(), &record.run, record.kept_packages.clone())?;
                 if !record.restricted {
                     transfer.add_use_as_admin(&record.run);
                 }
@@ -196,7 +197,11 @@ impl Transfer {
 
     /// A live job follows its deployment, even if another user applied the generation.
     pub fn takes_job(&self, job: &Job) -> bool {
-        let deployment = job.membership().map(|it| it.deployment).or_else(|| job.task_manager()?.deployment);
+        let deployment = job
+            .membership
+            .as_ref()
+            .map(|it| it.deployment.clone())
+            .or_else(|| job.task_manager()?.deployment.clone());
         let follows =
             deployment.filter(|_| !job.state.is_terminal()).and_then(|name| self.deployments.get(&name));
         job.owned_by() != Some(&self.to) && follows.copied().unwrap_or_else(|| self.takes(job))

@@ -70,7 +70,7 @@ fn a_registration_has_the_names_that_the_previous_release_checks() {
         let mut record = node(&[role], 0, "boot");
         record.advertise(Capability::LEDGERS);
         record.advertise(Capability::REATTACH);
-        assert_eq!(record.capabilities().to_string(), "ledgers,reattach");
+        assert_eq!(record.capabilities.to_string(), "ledgers,reattach");
         let stored: Value = serde_json::from_slice(&to_bytes(&record)).unwrap();
         let has = |name: &str| stored["capabilities"].as_array().unwrap().contains(&name.into());
         assert!(of_every_process.split(' ').all(has), "{stored}");
@@ -88,8 +88,14 @@ fn a_misplaced_job_is_not_claimed_and_its_wait_reason_names_the_capability() {
     let key = JobKey::new(&job(1));
     let stored = world.view().get(&key).unwrap().unwrap();
     // Place the job on the node without the capability, as a dispatcher that ignores capabilities would.
-    let placed = Some(Placed { node: "old".into(), incarnation: old.me.incarnation, at_ms: 0 });
-    let misplaced = Job { placed, ..stored.value.clone() };
+    let placed = Some(Placed {
+        node: "old".into(),
+        incarnation: old.me.incarnation,
+        at_ms: 0,
+        extra: Default::default(),
+    });
+    let mut misplaced = stored.value.clone();
+    misplaced.placed = placed;
     world.commit(TxnBuilder::new().if_unchanged(&key, &stored).put(&key, &misplaced).returning(())).unwrap();
     assert_eq!(
         world.rejection_of(|view| testing::claim(view, &job(1), &old.me, old.lease)).class,
@@ -102,7 +108,7 @@ fn a_misplaced_job_is_not_claimed_and_its_wait_reason_names_the_capability() {
 #[test]
 fn stored_capabilities_and_requirements_are_parsed() {
     let node: Node = from_bytes(include_bytes!("../../testdata/node-with-capabilities.json")).unwrap();
-    assert_eq!(node.capabilities().to_string(), "of-a-later-release");
+    assert_eq!(node.capabilities.to_string(), "of-a-later-release");
     let mut job: Job = from_bytes(include_bytes!("../../testdata/job-with-requirements.json")).unwrap();
     // In the file, `pause_ms` is the huge delay that holds the job, and `real_pause_ms` is 2000.
     assert_eq!(job.pause_ms, Some(2000));
@@ -110,6 +116,7 @@ fn stored_capabilities_and_requirements_are_parsed() {
 
     // On Flink, its JVM options require a Flink client.
     job.spec.engine = Engine::Flink;
+    job.kind = records::record::JobKind::SessionJob;
     assert_eq!(job.requirements().to_string(), "flink-client");
     // Marks the job as created on Flink.
     job.created_at_ms = Some(1);

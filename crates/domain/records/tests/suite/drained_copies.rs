@@ -17,7 +17,7 @@ fn create(world: &World, request: &Reserve, holders: &[&Proc]) -> PackageRef {
     world.must(|view| packages::reserve_package(view, request));
     holders.iter().for_each(|node| report_present(world, request, node));
     world.must(|view| packages::ready(view, &request.package, &request.op, FIRST_EPOCH));
-    PackageRef { id: request.package.clone(), op: request.op.clone() }
+    PackageRef::new(request.package.clone(), request.op.clone())
 }
 
 fn report_present(world: &World, request: &Reserve, node: &Proc) {

@@ -44,7 +44,7 @@ fn fail_main(cluster: &OneJobCluster, epoch: i64) {
 #[test]
 fn a_main_failure_fails_the_run_although_the_job_is_created() {
     let (cluster, epoch) = submitted();
-    assert!(job_view(&cluster).job.is_main_pending());
+    assert!(job_view(&cluster).job.is_main_pending);
     fail_main(&cluster, epoch);
     cluster.world.must(|view| jobs::created(view, &job(1), epoch, LATER_MS));
     let Advanced::Completed(RunResult::FailureCause(cause)) = advance(&cluster) else {
@@ -52,7 +52,7 @@ fn a_main_failure_fails_the_run_although_the_job_is_created() {
     };
     assert_eq!(cause.stack_trace.as_str(), "boom");
     assert_eq!(cluster.state(), JobState::Running);
-    assert!(!job_view(&cluster).job.is_main_pending());
+    assert!(!job_view(&cluster).job.is_main_pending);
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn every_step_of_a_start_has_a_wait_reason() {
 #[test]
 fn a_stored_job_with_a_pending_main_is_read() {
     let stored: Job = serde_json::from_slice(include_bytes!("../../testdata/job-main-pending.json")).unwrap();
-    assert!(stored.is_main_pending() && stored.main_failure().is_none());
+    assert!(stored.is_main_pending && stored.main_failure().is_none());
 }
 
 #[test]

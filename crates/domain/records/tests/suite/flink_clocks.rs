@@ -45,7 +45,7 @@ impl Tracked {
     fn poll(&mut self, report: Report) -> Option<String> {
         self.observe(Observed::Running(report.clone()));
         self.observe(Observed::Running(report));
-        self.record.tracking().rejection
+        self.record.tracking.rejection.clone()
     }
 }
 
@@ -161,10 +161,10 @@ fn a_future_dated_failed_stop_does_not_delay_a_drain() {
     let request_number = 1;
     job.observe(Observed::Completed(request_number, Err("failed".into()), Report::default()));
     job.observe(Observed::Draining(NOON + HOUR + 1));
-    assert!(job.record.snapshots().pending().is_none(), "the retry waits for its backoff");
+    assert!(job.record.snapshots.pending().is_none(), "the retry waits for its backoff");
     job.observe(Observed::Draining(NOON));
     assert!(
-        job.record.snapshots().pending().is_some(),
+        job.record.snapshots.pending().is_some(),
         "once the clock is corrected, the stop is retried at once"
     );
 }

@@ -240,7 +240,7 @@ fn a_node_with_a_full_disk_is_reported_and_gets_no_jobs_even_as_the_last_one() {
     let world = World::default();
     let (full, other) = (world.node("full"), world.node("other"));
     let mut record = world.view().get(&NodeKey::new(&full.me.node)).unwrap().unwrap().value;
-    record.set_disk_problem(Some("no space"));
+    record.disk_problem = Some("no space".to_owned());
     world.must(|view| nodes::update(view, &full.me, &record));
     assert_eq!(
         kinds(&assess(&with_replicas_up(3), Some(&world.view())).unwrap()),

@@ -9,7 +9,7 @@ use records::jobs::{self, Cancel, Drive, Driven, Ending, MainFailed};
 use records::keys::JobKey;
 use records::packages::{self, BeginUse};
 use records::record::{
-    Exit, Job, JobState, OutputTail, Repeat, Repeats, RestartStrategy, StreamTail, Usage, display_wait_reason,
+    Exit, Job, JobState, OutputTail, Repeat, Repeats, RestartStrategy, StreamTail, Usage, WaitReason,
 };
 use records::{TxnBuilder, View, testing};
 
@@ -17,8 +17,9 @@ use crate::failover::{OneJobCluster, cluster_with_edited_job, cluster_with_job};
 use crate::world::{
     FullChecks, JITTER_SEED, NOW_MS, Proc, admit_request, begin, drive_request, job, spec, trigger,
 };
+use serde_json::json;
 
-const ALWAYS: RestartStrategy = RestartStrategy::FixedDelay { attempts: 1000, delay_ms: 5 };
+const ALWAYS: RestartStrategy = RestartStrategy::fixed_delay(1000, 5);
 
 /// Returns a cluster whose job restarts 5 ms after each failure.
 fn restarting() -> OneJobCluster {
@@ -62,7 +63,13 @@ fn start_at(cluster: &OneJobCluster, now_ms: u64) -> (&Proc, i64) {
 
 fn failure(now_ms: u64) -> MainFailed {
     let text = "starting\nCaused by: no such file\n\tat Main.main\n".to_owned();
-    let exit = Exit { code: Some(3), signal: None, class: Some("MAIN_FAILED".into()), text };
+    let exit = Exit {
+        code: Some(3),
+        signal: None,
+        class: Some("MAIN_FAILED".into()),
+        text,
+        extra: Default::default(),
+    };
     let ending = Ending { state: JobState::Failed, exit, created: true, retention: 0, now_ms };
     MainFailed { ending, ran_ms: 1, dice: JITTER_SEED }
 }
@@ -79,8 +86,11 @@ fn run_and_fail(cluster: &OneJobCluster, period_ms: std::ops::Range<u64>) {
 
 /// Removes the fields that an older release would not have stored.
 fn rewrite_as_older_release(cluster: &OneJobCluster) {
-    let mut stripped = record(cluster);
-    stripped.extra.clear();
+    let mut stored = json!(record(cluster));
+    for name in ["accepted_by", "code", "history", "usage", "failed_on", "wait_cause"] {
+        stored.as_object_mut().unwrap().remove(name);
+    }
+    let stripped: Job = serde_json::from_value(stored).unwrap();
     cluster
         .world
         .kv
@@ -95,7 +105,7 @@ fn a_job_that_starts_once_stores_no_event() {
     let (node, epoch) = start_at(&cluster, 10);
     assert_eq!(timeline(&cluster).attempts[0].outcome, AttemptOutcome::Running);
     fail_at(&cluster, epoch, 20);
-    assert!(!record(&cluster).extra.contains_key("history"));
+    assert!(json!(record(&cluster)).get("history").is_none());
     let shown = timeline(&cluster);
     assert_eq!(
         lines(&shown),
@@ -204,7 +214,7 @@ fn stored_wait_reasons_are_reworded_for_display() {
     assert_eq!(shown(&cluster.world.view()), none);
     let texts: Vec<_> = timeline(&cluster).events.into_iter().skip(1).map(|event| event.text).collect();
     assert_eq!(texts, [full, none]);
-    assert_eq!(display_wait_reason("node a is stopping"), "node a is stopping");
+    assert_eq!(WaitReason::from_stored_text("node a is stopping").message(), "node a is stopping");
 }
 
 #[test]
@@ -226,7 +236,7 @@ fn a_long_history_keeps_its_first_and_last_events() {
     // A job keeps 20 attempts. The end of the oldest one was among the dropped events.
     let outcomes = [shown.attempts[0].outcome, shown.attempts[19].outcome];
     assert_eq!(outcomes, [AttemptOutcome::Unknown, AttemptOutcome::Failed]);
-    assert!(record(&cluster).extra["history"].to_string().len() < 6500);
+    assert!(json!(record(&cluster))["history"].to_string().len() < 6500);
 }
 
 #[test]

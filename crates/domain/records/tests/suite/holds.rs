@@ -61,7 +61,7 @@ fn a_run_expires_only_after_its_job_has_ended() {
 async fn rebuild_token(world: &World) {
     let key = JobKey::new(&job(1));
     let mut record = world.view().get(&key).unwrap().unwrap().value;
-    record.extra.remove("code").unwrap();
+    record.code.take().unwrap();
     world.kv.apply_txn(TxnBuilder::new().put(&key, &record).returning(()).txn()).unwrap();
     assert_eq!(migrate(world, REBUILT_AT_MS).await, 1);
 }
@@ -98,7 +98,7 @@ async fn a_rebuilt_token_has_the_options_of_its_job() {
     request.submission.options.labels.insert("team".into(), "ads".into());
     world.admit(&request);
     let (run, owner) = (RunKey::new(&trigger("t")), RunOwnerKey::new(&trigger("t")));
-    assert_eq!(world.view().get(&run).unwrap().unwrap().options(), request.submission.options);
+    assert_eq!(world.view().get(&run).unwrap().unwrap().options, request.submission.options);
     let mut other = request.clone();
     other.submission.options = Default::default();
     assert!(
@@ -110,5 +110,5 @@ async fn a_rebuilt_token_has_the_options_of_its_job() {
     world.kv.apply_txn(expire.txn()).unwrap();
     rebuild_token(&world).await;
     let token = world.view().get(&RunTokenKey::new(&trigger("t"))).unwrap().unwrap();
-    assert_eq!(token.options(), request.submission.options);
+    assert_eq!(*token.options, request.submission.options);
 }

@@ -55,6 +55,6 @@ fn a_token_from_an_older_release_matches_any_labels() {
     assert_eq!(retry(&token, &["team=ads"]), Ok(true));
     assert_eq!(retry(&token, &["team=web"]), Err(Class::Different));
     // An older release stored no labels in the token.
-    token.extra.clear();
+    token.options = Default::default();
     assert_eq!(retry(&token, &["team=web"]), Ok(true));
 }

@@ -72,14 +72,14 @@ fn reapplying_a_schedule_keeps_the_fields_of_a_newer_release() {
         .world
         .must(|view| Ok(TxnBuilder::new().if_unchanged_since(view, &key).put(&key, &later).returning(())));
     assert!(model.apply().unwrap().differences.is_empty());
-    assert_eq!(model.record(), later);
+    assert_eq!(json!(model.record()), json!(later));
 
     // The unknown fields also survive the writes of a manual run and of a policy change.
     model.request(ScheduleChange::Trigger(Default::default())).unwrap();
     model.run_at_minute(1);
     model.policy.overlap = Overlap::Queue;
     assert_eq!(model.apply().unwrap().differences.len(), 1);
-    assert_eq!(model.record().run, later.run);
+    assert_eq!(json!(model.record().run), json!(later.run));
     assert_eq!(json!(model.record().policy)["later"], json!({ "at": "/policy" }));
 }
 
@@ -92,9 +92,9 @@ fn reapplying_a_deployment_keeps_the_fields_of_a_newer_release() {
         .world
         .must(|view| Ok(TxnBuilder::new().if_unchanged_since(view, &key).put(&key, &later).returning(())));
     assert!(model.apply("v1").differences.is_empty());
-    assert_eq!(model.record(), later);
+    assert_eq!(json!(model.record()), json!(later));
 
     // The new generation inherits the unknown fields of the run template.
     model.request(Change::Restart).unwrap();
-    assert_eq!(model.record().generations[1].run, later.generations[0].run);
+    assert_eq!(json!(model.record().generations[1].run), json!(later.generations[0].run));
 }

@@ -59,6 +59,7 @@ mod sim_packages;
 mod sim_register;
 mod sim_steps;
 mod spread;
+mod stored_forms;
 mod templates;
 mod tokens;
 mod world;

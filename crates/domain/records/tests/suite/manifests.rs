@@ -104,7 +104,7 @@ fn the_stored_records_of_a_package_with_modes_are_read() {
 
     let manifest: Manifest = from_bytes(include_bytes!("../../testdata/manifest-with-modes.json")).unwrap();
     assert!(manifest.has_modes() && manifest.files[0].executable && !manifest.files[1].executable);
-    assert_eq!(manifest.directories(), ["var/log"]);
+    assert_eq!(manifest.directories.clone(), ["var/log"]);
     let package: Package = from_bytes(include_bytes!("../../testdata/package-with-modes.json")).unwrap();
-    assert!(package.records_modes());
+    assert!(package.records_modes);
 }

@@ -40,7 +40,12 @@ async fn campaign_a_node_claims_as_many_jobs_as_it_has_slots() {
     let driven = world.must(|view| jobs::drive(view, &drive_request(&id)));
     assert!(matches!(driven, jobs::Driven::Waiting(_)), "{driven:?}");
     let mut record = world.view().get(&JobKey::new(&id)).unwrap().unwrap().value;
-    record.placed = Some(Placed { node: me.node.clone(), incarnation: me.incarnation, at_ms: 0 });
+    record.placed = Some(Placed {
+        node: me.node.clone(),
+        incarnation: me.incarnation,
+        at_ms: 0,
+        extra: Default::default(),
+    });
     put(&world, &JobKey::new(&id), &record);
     let extra_claim = commit(&world.kv, &Scope::claim(&id, &me.node).and_all::<JobOwnerKey>(), |view| {
         testing::claim(view, &id, me, lease)

@@ -74,7 +74,7 @@ async fn the_rights_of_a_deployment_are_migrated_once_and_again_after_a_restore(
     for _ in 0..2 {
         store(&world, &key, &backup);
         assert_eq!(migrate(&world, NOW_MS).await, 1);
-        assert_eq!(world.view().get(&key).unwrap().unwrap().extra["kept_packages"], json!([]));
+        assert_eq!(json!(world.view().get(&key).unwrap().unwrap().value)["kept_packages"], json!([]));
         assert_eq!(migrate(&world, NOW_MS).await, 0);
     }
 }

@@ -20,7 +20,7 @@ fn package_of(world: &World, actor: &Actor, id: &str, node: &Proc) -> PackageRef
     world.must(|view| reserve_package(view, &Reserve { actor: actor.clone(), ..request.clone() }));
     world.must(|view| packages::present(view, &report(&request.package, &request.op, node), PACKAGE_BYTES));
     world.must(|view| packages::ready(view, &request.package, &request.op, FIRST_EPOCH));
-    PackageRef { id: request.package, op: request.op }
+    PackageRef::new(request.package, request.op)
 }
 
 #[test]

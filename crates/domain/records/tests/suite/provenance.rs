@@ -1,13 +1,13 @@
 //! Tests that a run and its job record who started them and which code they run.
 
-use kv_client::record::{from_bytes, to_bytes};
+use kv_client::record::from_bytes;
 use records::keys::{JobKey, RunKey};
 use records::ownership::{Actor, Owned as _};
 use records::record::{Job, Overlap, Run};
 use records::{history, index};
 
 use crate::due_times::model::Model;
-use crate::world::{World, admit_request, job, lookup, stated, trigger};
+use crate::world::{World, admit_request, assert_encodes_to, job, lookup, stated, trigger};
 
 fn stored(world: &World) -> (Run, Job) {
     let view = world.view();
@@ -27,7 +27,7 @@ fn a_run_records_its_jar_and_each_package_once() {
     assert_eq!(code.to_string(), "billing.jar@d, lib:2@digest-lib");
     let (run, job) = stored(&world);
     let retry = lookup(&world.view(), &trigger("t"), &stated("d")).unwrap().unwrap();
-    for recorded in [run.code(), job.code(), retry.code] {
+    for recorded in [run.code.clone(), job.code.clone(), retry.code] {
         assert_eq!(recorded.as_ref(), Some(&code));
     }
 }
@@ -48,7 +48,7 @@ fn a_scheduled_run_records_the_jar_of_its_template() {
     model.run.jar_name = "nightly.jar".into();
     model.apply().unwrap();
     model.run_at_minute(1);
-    assert_eq!(model.oldest_live_job().code().unwrap().to_string(), "nightly.jar@e");
+    assert_eq!(model.oldest_live_job().code.as_ref().unwrap().to_string(), "nightly.jar@e");
 }
 
 #[test]
@@ -60,8 +60,8 @@ fn the_user_who_started_a_run_is_named_and_indexed_but_does_not_own_it() {
     request.started_by = Some("bob".into());
     world.admit(&request);
     let (run, record) = stored(&world);
-    assert_eq!((run.started_by(), run.owned_by()), (Some("bob"), Some("ci")));
-    assert_eq!((record.started_by(), record.owned_by()), (Some("bob"), Some("ci")));
+    assert_eq!((run.started_by.as_deref(), run.owned_by()), (Some("bob"), Some("ci")));
+    assert_eq!((record.started_by.as_deref(), record.owned_by()), (Some("bob"), Some("ci")));
     for user in ["ci", "bob"] {
         assert!(index::facets(&record).contains(&index::Facet::Submitter(user.into())), "{user}");
     }
@@ -73,9 +73,9 @@ fn the_user_who_started_a_run_is_named_and_indexed_but_does_not_own_it() {
 fn the_stored_form_is_pinned_and_earlier_records_have_none() {
     let bytes = include_str!("../../testdata/job-with-code.json").trim_end();
     let record: Job = from_bytes(bytes.as_bytes()).unwrap();
-    assert_eq!(to_bytes(&record), bytes);
-    assert_eq!(record.code().unwrap().to_string(), "billing.jar@d, lib:2@e");
-    assert_eq!(record.started_by(), Some("bob"));
+    assert_encodes_to(&record, bytes);
+    assert_eq!(record.code.as_ref().unwrap().to_string(), "billing.jar@d, lib:2@e");
+    assert_eq!(record.started_by.as_deref(), Some("bob"));
     let earlier: Job = from_bytes(include_bytes!("../../testdata/job-with-history.json")).unwrap();
-    assert_eq!((earlier.code(), earlier.started_by()), (None, None));
+    assert_eq!((earlier.code.clone(), earlier.started_by.as_deref()), (None, None));
 }

@@ -11,7 +11,7 @@ use records::testing;
 use crate::failover::{OneJobCluster, advance_request, cluster_with_edited_job};
 use crate::world::{Created, LATER_MS, NOW_MS, Proc, drive_request, job, trigger};
 
-const RESTART_ONCE: RestartStrategy = RestartStrategy::FixedDelay { attempts: 1, delay_ms: 1000 };
+const RESTART_ONCE: RestartStrategy = RestartStrategy::fixed_delay(1, 1000);
 
 fn with_strategy(strategy: RestartStrategy) -> OneJobCluster {
     cluster_with_edited_job(|request| request.spec.restart = strategy)
@@ -71,7 +71,7 @@ fn a_failed_main_restarts_after_its_delay_until_no_attempt_is_left() {
     assert_eq!(record.failures, 1);
     assert_eq!(record.pause_ms, Some(1000));
     assert_eq!(record.last_failure.as_ref().and_then(|exit| exit.code), Some(4));
-    let waiting = record.waiting.clone().unwrap();
+    let waiting = record.waiting.as_deref().unwrap();
     assert_eq!(waiting, "main() ended with exit code 4: restart 1 of 1, after a delay of 1000 ms");
     // The owner key and the node's use of the package are deleted. The job's pin keeps the package for the next start.
     let count = |prefix| cluster.world.view().count(prefix).unwrap();
@@ -149,7 +149,7 @@ fn a_failure_can_report_that_the_job_was_created() {
 #[test]
 fn a_failure_is_final_if_the_strategy_allows_no_restart() {
     for strategy in [RestartStrategy::None, RestartStrategy::OnContainerLoss] {
-        let cluster = with_strategy(strategy);
+        let cluster = with_strategy(strategy.clone());
         let (_, epoch) = cluster.run();
         cluster.created(epoch);
         assert_eq!(
@@ -214,6 +214,7 @@ fn the_backoff_resets_after_a_long_attempt() {
         reset_ms: 60_000,
         jitter_permille: 0,
         attempts: Some(2),
+        extra: Default::default(),
     };
     let cluster = with_strategy(RestartStrategy::ExponentialDelay(backoff));
     let fail_after_ms = |ran_ms| {

@@ -33,7 +33,7 @@ fn start(world: &World, name: &str, values: &[Setting]) -> Proc {
             settings.caution.insert((*key).to_owned(), *rank);
         }
     }
-    node.set_settings(&settings);
+    node.settings = settings;
     register(world, name, node)
 }
 

@@ -12,7 +12,7 @@ fn only_a_pinned_and_replicated_package_of_the_same_owner_is_shared() {
     let (a, dispatcher) = (world.node("a"), world.dispatcher("d"));
     // Only private packages whose name starts with `jar-` are shared.
     let request = Reserve { origin: PackageOrigin::Private, ..reserve("jar-x:1", "x", &a) };
-    let package = PackageRef { id: request.package.clone(), op: request.op.clone() };
+    let package = PackageRef::new(request.package.clone(), request.op.clone());
     world.must(|view| packages::reserve_package(view, &request));
     world.must(|view| packages::present(view, &report(&package.id, &package.op, &a), PACKAGE_BYTES));
     world.must(|view| packages::ready(view, &package.id, &package.op, FIRST_EPOCH));

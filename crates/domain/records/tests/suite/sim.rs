@@ -401,7 +401,7 @@ impl Sim {
         let found = self.world.view().get(&keys::JobKey::new(&job)).unwrap().unwrap();
         assert!(!self.mains.contains_key(&job), "{job} runs twice {:#?}", self.log);
         let packages: Vec<PackageRef> = found.packages().cloned().collect();
-        for PackageRef { id: package, op } in &packages {
+        for PackageRef { id: package, op, .. } in &packages {
             let on_disk = self.dir(&from.me.node, package).is_some_and(|dir| dir.op.as_ref() == Some(op));
             assert!(on_disk || self.is_forced(op), "{package} {op} is not on {from:?} {:#?}", self.log);
         }

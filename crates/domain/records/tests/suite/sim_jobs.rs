@@ -15,7 +15,7 @@ use crate::world::{NO_BYTES_YET, NOW_MS, Proc, admit_request, begin, job, spec, 
 const STRATEGIES: [RestartStrategy; 4] = [
     RestartStrategy::None,
     RestartStrategy::OnContainerLoss,
-    RestartStrategy::FixedDelay { attempts: 1, delay_ms: PAUSE_MS },
+    RestartStrategy::fixed_delay(1, PAUSE_MS),
     RestartStrategy::ExponentialDelay(Backoff {
         initial_ms: PAUSE_MS,
         max_ms: 2 * PAUSE_MS,
@@ -23,6 +23,7 @@ const STRATEGIES: [RestartStrategy; 4] = [
         reset_ms: 10,
         jitter_permille: 100,
         attempts: Some(2),
+        extra: records::stored::UnknownFields::NONE,
     }),
 ];
 const PAUSE_MS: u64 = 1000;
@@ -78,7 +79,7 @@ impl Sim {
         let id = format!("t{}", self.random_below(40));
         self.next += 1;
         let mut request = admit_request(&id, job(self.next), &program, &dispatcher);
-        let restart = STRATEGIES[self.random_below(STRATEGIES.len())];
+        let restart = STRATEGIES[self.random_below(STRATEGIES.len())].clone();
         request.spec = spec(&program, 1 + self.random_below(2) as u32, restart);
         request.spec.on_lost_store = if self.one_in(3) { OnLostStore::Keep } else { OnLostStore::Kill };
         if self.one_in(8) {
@@ -239,7 +240,7 @@ impl Sim {
         // Sometimes the dispatcher gives up on the node that has not claimed the job yet.
         let give_up_on = match &found.placed {
             Some(placed) if self.one_in(4) => {
-                Some(records::record::NodeRef { node: placed.node.clone(), incarnation: placed.incarnation })
+                Some(records::record::NodeRef::new(placed.node.clone(), placed.incarnation))
             }
             _ => None,
         };

@@ -49,9 +49,18 @@ pub(crate) fn create(view: &View, request: Reserve, files: &str) -> Plan<()> {
         request: None,
         created_at_ms: 0,
         from: None,
+        ownership: Default::default(),
+        records_modes: false,
+        is_reused: false,
+        is_for_all_nodes: false,
+        keeps_files: false,
         extra: Default::default(),
     };
-    let name = NameHolder { name: request.package.name.clone(), extra: Default::default() };
+    let name = NameHolder {
+        name: request.package.name.clone(),
+        ownership: Default::default(),
+        extra: Default::default(),
+    };
     let txn = release_manifest(
         view,
         TxnBuilder::new(),

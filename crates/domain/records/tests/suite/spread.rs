@@ -53,8 +53,7 @@ impl Cluster {
             let mut record = node(&[Role::Jobmaster], DEFAULT_SLOTS, &format!("{name}-{}", process.lease));
             // Nodes share a host if their addresses differ only in the port.
             record.node_address = Some(format!("[fd00::{host}]:{}", 8000 + number));
-            record
-                .set_labels(&zones[host].iter().map(|zone| ("zone".to_owned(), zone.to_string())).collect());
+            record.labels = zones[host].iter().map(|zone| ("zone".to_owned(), zone.to_string())).collect();
             world.must(|view| nodes::update(view, &process.me, &record));
             Member {
                 process,
@@ -289,7 +288,7 @@ fn reusing_a_package_requires_enough_live_holders_for_the_new_submission() {
 fn the_stored_form_of_a_reused_file_is_read() {
     let package: Package =
         kv_client::record::from_bytes(include_bytes!("../../testdata/package-reused.json")).unwrap();
-    assert!(package.is_reused());
+    assert!(package.is_reused);
     assert_eq!(package.policy, Policy::Copies(3));
 }
 

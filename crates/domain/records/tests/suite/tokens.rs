@@ -7,7 +7,7 @@ use records::invariants::unreadable;
 use records::record::{Token, UserRole};
 use records::tokens::{self, MAX_TOKENS_PER_USER, NewToken, Secret, check_user_name};
 
-use crate::world::{NO_LEASE, World};
+use crate::world::{NO_LEASE, World, assert_encodes_to};
 
 /// The time of every request.
 const CREATED_AT_MS: u64 = 1000;
@@ -120,13 +120,13 @@ fn teams_and_logins_keep_their_stored_form() {
     fn read<T: kv_client::Record>(line: usize) -> T {
         let stored = stored(line);
         let record = from_bytes(stored.as_bytes()).unwrap();
-        assert_eq!(to_bytes(&record), stored);
+        assert_encodes_to(&record, stored);
         record
     }
     assert_eq!(read::<Team>(TEAM).members["group:payments"], UserRole::Submitter);
     assert_eq!(read::<LoginProvider>(PROVIDER).settings.roles["ops"], UserRole::Admin);
     assert_eq!(read::<LoginRule>(RULE).settings.session_ttl.millis(), 900_000);
-    assert!(read::<Token>(OLD_SESSION).is_session());
+    assert!(read::<Token>(OLD_SESSION).is_session);
     assert_eq!(read::<NameHolder>(NAME_HOLDER).team(), Some("payments"));
     assert!(read::<LoginRule>(RULE_WITH_KEYS).settings.keys.is_some());
 
@@ -148,9 +148,7 @@ fn teams_and_logins_keep_their_stored_form() {
     put("/login/user/ben%40example.com", USER);
     put("/login/session/old", OLD_SESSION);
     put("/login/session/new", NEW_SESSION);
-    assert!(
-        read::<records::record::LoginUser>(USER).linked && read::<Token>(NEW_SESSION).attested().is_some()
-    );
+    assert!(read::<records::record::LoginUser>(USER).linked && read::<Token>(NEW_SESSION).attested.is_some());
     // The old session is from release 0.2.0. It does not record what its role was derived from, so it has ended.
     assert!(rights(&old).is_err());
     put_provider();

@@ -99,9 +99,14 @@ pub(crate) fn job(number: u128) -> JobId {
 
 /// Returns the digest and the manifest of a package with one file. The digest is `digest-{name}`.
 pub(crate) fn content(name: &str) -> (String, Manifest) {
-    let file =
-        ManifestFile { path: "app.jar".into(), size: PACKAGE_BYTES, hash: name.into(), executable: false };
-    (format!("digest-{name}"), Manifest { files: vec![file], holders: vec![], extra: Default::default() })
+    let file = ManifestFile {
+        path: "app.jar".into(),
+        size: PACKAGE_BYTES,
+        hash: name.into(),
+        executable: false,
+        extra: Default::default(),
+    };
+    (format!("digest-{name}"), Manifest { files: vec![file], holders: vec![], ..Default::default() })
 }
 
 /// Returns the spec of a job that runs `app.jar` from the package `program`.
@@ -121,6 +126,7 @@ pub(crate) fn spec(program: &PackageRef, parallelism: u32, restart: RestartStrat
         configuration: Default::default(),
         restart,
         on_lost_store: Default::default(),
+        extra: Default::default(),
     }
 }
 
@@ -282,7 +288,7 @@ impl World {
             packages::present(view, &report(&intent.package, &intent.op, coordinator), PACKAGE_BYTES)
         });
         node.must(|view| packages::ready(view, &intent.package, &intent.op, FIRST_EPOCH));
-        PackageRef { id: intent.package, op: intent.op }
+        PackageRef::new(intent.package, intent.op)
     }
 
     /// Does what a node does for a job that is placed on it: claims the job, records the use of its package and starts
@@ -316,6 +322,13 @@ pub(crate) fn without_hold(stored: &str) -> String {
     stored.trim_end().replace(r#""pause_ms":9007199254740990,"#, "")
 }
 
+/// Checks that a record encodes to the JSON of a stored sample, apart from the order of its fields and a hold.
+#[track_caller]
+pub(crate) fn assert_encodes_to<T: kv_client::Record>(record: &T, stored: &str) {
+    let json = |bytes: &[u8]| serde_json::from_slice::<serde_json::Value>(bytes).unwrap();
+    assert_eq!(json(&kv_client::to_bytes(record)), json(without_hold(stored).as_bytes()));
+}
+
 /// Returns a node record. Its work directory is the part of `boot` before the first hyphen.
 pub(crate) fn node(roles: &[Role], slots: u32, boot: &str) -> Node {
     Node {
@@ -332,7 +345,7 @@ pub(crate) fn node(roles: &[Role], slots: u32, boot: &str) -> Node {
         flink: None,
         flink_home: None,
         stopping: false,
-        extra: Default::default(),
+        ..Default::default()
     }
 }
 

@@ -117,7 +117,7 @@ impl Client<'_> {
     pub async fn await_savepoint(self, job: &JobId, id: &str) -> Result<String, Failure> {
         let check = |view: &View| {
             let record = find_job(view, job)?;
-            let request = record.snapshots().requests.into_iter().find(|it| it.id.as_deref() == Some(id));
+            let request = record.snapshots.requests.iter().find(|it| it.id.as_deref() == Some(id)).cloned();
             let reason = match request.map(|it| (it.savepoint, it.error)) {
                 Some((Some(path), _)) => return Ok(ControlFlow::Break(path)),
                 Some((_, Some(error))) => error,

@@ -270,12 +270,13 @@ fn unfinished(view: &View) -> Result<Vec<Unfinished>, Failure> {
     for (key, _) in view
         .all::<JobKey>()?
         .into_iter()
-        .filter(|(_, job)| !job.state.is_terminal() && !job.role().is_auxiliary())
+        .filter(|(_, job)| !job.state.is_terminal() && !job.kind.is_auxiliary())
     {
         let Some(seen) = job_view(view, &key.job)? else { continue };
         let at_most_once =
             if seen.job.spec.may_move() { "" } else { "; restart strategy none: never started again" };
-        let owner = seen.job.membership().map(|member| format!(" of deployment {}", member.deployment));
+        let owner =
+            seen.job.membership.as_ref().map(|member| format!(" of deployment {}", member.deployment));
         let owner = owner.unwrap_or_default();
         let note = format!("{}{owner} (attempt {}{at_most_once})", seen.job.spec.name, seen.job.attempt);
         let state = seen.state().as_str().to_owned();

@@ -298,7 +298,7 @@ type Registered = Result<BTreeMap<String, SecurityStatus>, String>;
 async fn registered(globals: &Globals) -> Registered {
     let read = async {
         let view = globals.client().load(Scope::default().and_all::<NodeKey>()).await?;
-        Ok(view.all::<NodeKey>()?.into_iter().map(|(key, node)| (key.node, node.security())).collect())
+        Ok(view.all::<NodeKey>()?.into_iter().map(|(key, node)| (key.node, node.security.clone())).collect())
     };
     read.await.map_err(|failure: Failure| format!("its record cannot be read: {failure}"))
 }

@@ -16,8 +16,7 @@ use crate::{
 async fn update_job(cluster: &TestCluster, id: &JobId, change: impl Fn(&mut Job) + Sync) {
     let any_id = 0;
     let lease = cluster.kv.lease_grant(any_id, TIMEOUT * 10).await.unwrap().id;
-    let owner =
-        JobOwner { node: "a".into(), incarnation: 1, slots: 0, work_dir: None, extra: Default::default() };
+    let owner = JobOwner { node: "a".into(), incarnation: 1, slots: 0, work_dir: None, ..Default::default() };
     let (key, scope) = (JobKey::new(id), Scope::default().and_job(id));
     let written = commit(&*cluster.kv, &scope, |view| {
         let found: Stored<Job> = view.get(&key)?.unwrap();
@@ -48,7 +47,7 @@ async fn a_completed_run_shows_what_its_job_waits_for_and_a_late_failure_of_main
         job.state = JobState::Running;
         // A run completes when its job has been created.
         job.created_at_ms = Some(1);
-        job.waiting = Some(reason.into());
+        job.waiting = Some(records::record::WaitReason::other(reason));
     })
     .await;
     let run = get_json(&cluster, "/run-async/t?wait=30s").await;

@@ -33,7 +33,7 @@ async fn start_dispatcher(kv: Arc<dyn Kv>, dir: &Path, shutdown: &Shutdown) -> D
 
 /// Returns the key and the record of a failed job, as the previous release wrote it. The record has about 8 KB.
 fn failed_job(number: usize) -> (String, String) {
-    let program = records::record::PackageRef { id: "p:1".parse().unwrap(), op: "o".into() };
+    let program = records::record::PackageRef::new("p:1".parse().unwrap(), "o".into());
     let record = json!({
         "v": 1, "spec": { "name": "n", "program": program, "jar_file": "a.jar", "parallelism": 1 },
         "trigger": format!("t{number}"), "state": "FAILED", "exit": { "text": "x".repeat(8000) },

@@ -50,7 +50,7 @@ async fn silent_node(cluster: &TestCluster, name: &str) -> std::net::TcpListener
         flink: None,
         flink_home: None,
         stopping: false,
-        extra: Default::default(),
+        ..Default::default()
     };
     let request = Register { name: name.into(), node, lease };
     commit(&*cluster.kv, &Scope::registration(), |view| register(view, &request)).await.unwrap();

@@ -8,7 +8,7 @@ use replica::restore::Beginning;
 
 /// Returns one line for each decision. `start-cluster.sh --restore` matches the words `was secured`.
 pub(super) fn of(state: &Beginning<'_>, options: &ReplicaOptions) -> Vec<&'static str> {
-    let is_secured = |value: &[u8]| from_bytes::<Node>(value).is_ok_and(|node| node.security().secured);
+    let is_secured = |value: &[u8]| from_bytes::<Node>(value).is_ok_and(|node| node.security.secured);
     let (is_open, has_tokens) = (!options.security.enable, super::fencing::has_tokens(state));
     let was_secured = state.any_value(NodeKey::PREFIX, is_secured);
     let decisions = [

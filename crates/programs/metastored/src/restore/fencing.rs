@@ -60,7 +60,7 @@ pub(super) fn freeze_commands(beginning: &Beginning<'_>) -> Vec<Command> {
     let marker = PutRequest { key: key.into(), value: to_bytes(&frozen), ..PutRequest::default() };
     // The lease of a restarting node has owner keys, but no registration.
     let leases = &beginning.leases_of(NodeKey::PREFIX) | &beginning.leases_of(JobOwnerKey::PREFIX);
-    let has_fence = |value: &[u8]| from_bytes::<JobOwner>(value).is_ok_and(|owner| owner.fence().is_some());
+    let has_fence = |value: &[u8]| from_bytes::<JobOwner>(value).is_ok_and(|owner| owner.fence.is_some());
     let evictions = beginning.keys_where(JobOwnerKey::PREFIX, has_fence).into_iter();
     let evictions = evictions
         .map(|key| Command::DeleteRange(DeleteRangeRequest { range: KeyRange::one(key), prev_kv: false }));

@@ -56,8 +56,10 @@ pub(crate) async fn declare(
     for (key, _) in &owners {
         may_be_alive |= Orphan::of(&view, &key.job)?.is_some_and(|orphan| !orphan.is_stranded());
     }
-    let leases: BTreeSet<_> =
-        owners.iter().map(|(_, owner)| owner.fence().map_or(owner.lease, |fence| fence.lease)).collect();
+    let leases: BTreeSet<_> = owners
+        .iter()
+        .map(|(_, owner)| owner.fence.as_ref().map_or(owner.lease, |fence| fence.lease))
+        .collect();
     for lease in leases.into_iter().filter(|lease| *lease != 0) {
         may_be_alive |= with_deadline(app.kv.lease_time_to_live(lease)).await?.is_some();
     }

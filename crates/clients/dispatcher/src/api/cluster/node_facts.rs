@@ -35,7 +35,7 @@ impl NodeFacts {
     }
 
     pub(super) fn into_row(self) -> NodeRow {
-        let of = NodeRef { node: self.name, incarnation: self.node.create_revision };
+        let of = NodeRef::new(self.name, self.node.create_revision);
         NodeRow { cordoned: self.cordoned, ..NodeRow::new(of, self.node.value, self.draining, self.used) }
     }
 

@@ -39,7 +39,12 @@ pub(super) async fn scale(
         .into());
     }
     let operator = query.get("operator").map(|text| operator_id(app, name, text)).transpose()?;
-    let request = RescaleRequest { operator, parallelism, user: actor.name().map(Into::into) };
+    let request = RescaleRequest {
+        operator,
+        parallelism,
+        user: actor.name().map(Into::into),
+        extra: Default::default(),
+    };
     let (scope, status_route) =
         (Scope::default().and_job(job).and_nodes(), format!("GET /deployments/{name}"));
     app.commit_only_write(&scope, &status_route, |view| request_rescale(view, job, &request)).await?;

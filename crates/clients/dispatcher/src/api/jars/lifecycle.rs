@@ -85,7 +85,8 @@ pub(crate) async fn upload(State(app): State<AppState>, request: Request) -> Res
         digest: file.digest.clone(),
         uploaded_at_ms: now_ms(),
         entry_classes: info.entry_classes,
-        extra: actor.stamp(),
+        ownership: actor.stamp(),
+        extra: Default::default(),
     };
     let intent = AddJar { id, jar };
     let id = store_id(&app, &intent, stem.as_deref()).await?;

@@ -95,7 +95,7 @@ fn describe_strategy(strategy: &RestartStrategy) -> String {
     match strategy {
         RestartStrategy::None => "Restart deactivated.".to_owned(),
         RestartStrategy::OnContainerLoss => "Restart after the loss of a container only.".to_owned(),
-        RestartStrategy::FixedDelay { attempts, delay_ms } => {
+        RestartStrategy::FixedDelay { attempts, delay_ms, .. } => {
             format!("Restart with fixed delay ({delay_ms} ms). #{attempts} restart attempts.")
         }
         RestartStrategy::ExponentialDelay(backoff) => format!(

@@ -35,7 +35,7 @@ pub(crate) async fn status(
     let mut status = json!({ "status": job.state().as_str() });
     // While Flink is unreachable the state comes from the record, and may be out of date.
     if let (Engine::Flink, Some(reason)) = (job.job.spec.engine, &job.job.waiting) {
-        status["waiting"] = json!(records::record::display_wait_reason(reason));
+        status["waiting"] = json!(reason.message());
     }
     Ok(respond::ok(&status))
 }

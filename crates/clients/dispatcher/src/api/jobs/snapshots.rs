@@ -59,5 +59,5 @@ pub(crate) async fn take(
 async fn recorded(app: &AppState, id: &JobId) -> Result<Response, ApiError> {
     let key = JobKey::new(id);
     let job = app.fresh(Scope::default().and_key(&key)).await?.get(&key)?.ok_or_else(|| no_job(id))?;
-    Ok(respond::ok(&job.snapshots()))
+    Ok(respond::ok(&job.snapshots))
 }

@@ -46,14 +46,14 @@ pub(crate) async fn scrape(
     let id = job_id_in_path(&id).map_err(RestError::in_own_words)?;
     let view = app.mirror.views().borrow().clone();
     let job = view.readable(&JobKey::new(&id)).ok().flatten();
-    let job = job.filter(|job| job.role().is_flink_process()).ok_or_else(|| {
+    let job = job.filter(|job| job.kind.is_flink_process()).ok_or_else(|| {
         let text = format!("job {id} is not a JobManager or TaskManager of a running application");
         RestError::new(StatusCode::NOT_FOUND, text)
     })?;
     let text = match fetch(&app, &id, &job).await? {
         None => NO_REPORTER.to_owned(),
         Some(report) => {
-            let application = job.task_manager().map_or_else(|| id.clone(), |own| own.application);
+            let application = job.task_manager().map_or_else(|| id.clone(), |own| own.application.clone());
             let mask = mask_of(&app, &application).await?;
             let permit = CONVERSIONS.acquire().await;
             let converted = tokio::task::spawn_blocking(move || {

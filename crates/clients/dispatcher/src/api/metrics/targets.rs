@@ -132,12 +132,12 @@ impl Targets<'_> {
         // A process that waits for its first node is not down. A held job would have the labels of the one that it follows.
         let started: HashMap<&JobId, &Job> = jobs
             .iter()
-            .filter(|(_, job)| job.attempt > 0 && !job.state.is_terminal() && !job.role().holds_job_back())
+            .filter(|(_, job)| job.attempt > 0 && !job.state.is_terminal() && !job.kind.holds_job_back())
             .filter(|(_, job)| audience.shows(&job.value))
             .map(|(id, job)| (id, &job.value))
             .collect();
         for (id, job) in jobs.iter().filter(|(id, job)| job.is_application() && started.contains_key(id)) {
-            let (membership, run) = (job.membership(), job.trigger.to_string());
+            let (membership, run) = (job.membership.clone(), job.trigger.to_string());
             let (name, mut labels) = match (&membership, scheduled.get(id)) {
                 (Some(member), _) => (&*member.deployment, vec![("deployment", &*member.deployment)]),
                 // Successive runs share their series, as the generations of a deployment do.

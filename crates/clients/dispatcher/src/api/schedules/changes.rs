@@ -145,7 +145,7 @@ async fn readable_state(
     changed: &ScheduleChanged,
 ) -> Result<Option<Directories>, ApiError> {
     let ScheduleChange::Apply(_, run) = &request.change else { return Ok(None) };
-    if !has_other_run(changed) && known.is_some_and(|known| !known.readable_state().is_empty()) {
+    if !has_other_run(changed) && known.is_some_and(|known| !known.readable_state.is_empty()) {
         return Ok(None);
     }
     let Some(path) = start_path(run.spec.savepoint_path.as_deref(), &run.spec.configuration) else {
@@ -154,7 +154,7 @@ async fn readable_state(
     let mut reader = StateReader::new(app, &request.actor, &run.options, &run.spec.configuration);
     if let Some(known) = known {
         reader.owner = known.owned_by();
-        reader.granted = known.readable_state();
+        reader.granted = known.readable_state.clone();
     }
     reader.check_scheduled(path).await.map(Some)
 }

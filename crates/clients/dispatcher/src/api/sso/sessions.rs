@@ -35,7 +35,7 @@ pub(super) async fn delete_ended(app: &AppState) -> Result<(), ApiError> {
     let now = now_ms();
     let mut sessions = logins::sessions(&app.fresh(logins::sessions_scope()).await?)?;
     // A login with a token depends only on that token.
-    sessions.retain(|(_, session)| !session.is_expired(now) && session.token_id().is_none());
+    sessions.retain(|(_, session)| !session.is_expired(now) && session.token_id.is_none());
     for batch in sessions.chunks(SESSIONS_PER_READ) {
         let settings =
             app.fresh(logins::rights_scope(batch.iter().map(|(_, session)| &session.name))).await?;

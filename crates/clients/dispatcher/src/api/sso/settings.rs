@@ -40,9 +40,12 @@ async fn check_exists<K: TypedKey + Sync>(app: &AppState, key: &K, missing: Stri
 pub(crate) async fn show(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     parameters_of(&request, &[])?;
     let view = app.fresh(logins::scope()).await?;
-    let provider = view.get(&provider_key())?.map(|stored| stored.value.settings);
-    let rules =
-        view.all::<LoginRuleKey>()?.into_iter().map(|(key, rule)| (key.user, rule.value.settings)).collect();
+    let provider = view.get(&provider_key())?.map(|stored| stored.value.settings.known);
+    let rules = view
+        .all::<LoginRuleKey>()?
+        .into_iter()
+        .map(|(key, rule)| (key.user, rule.value.settings.known))
+        .collect();
     Ok(respond::ok(&SsoSettings { provider, rules }))
 }
 

@@ -105,7 +105,7 @@ fn started_for(job: &Job) -> Option<(&str, u64)> {
 fn request_of(job: &Job) -> StatedRequest {
     let spec = job.spec.clone();
     StatedRequest {
-        jar_digest: job.code().and_then(|code| code.jar).map(|jar| jar.digest),
+        jar_digest: job.code.as_ref().and_then(|code| code.jar.as_ref()).map(|jar| jar.digest.clone()),
         entry_class: spec.entry_class.filter(|class| Script::of_class(class).is_none()),
         program_args: Some(spec.args),
         parallelism: job.parallelism(),
@@ -150,7 +150,7 @@ fn why_missing(
             )
         }));
     };
-    let mut recorded = job.code().unwrap_or_default().packages.into_iter();
+    let mut recorded = job.code.clone().unwrap_or_default().packages.into_iter();
     let digest = recorded
         .find(|it| it.name == package_id.name && it.version == package_id.version)
         .and_then(|it| it.digest);
@@ -173,7 +173,11 @@ async fn jar_source(
     if let Some((key, _)) = jars.iter().find(|(_, jar)| jar.package == package.id) {
         return Ok(JarSource::Uploaded(key.clone()));
     }
-    let name = job.code().and_then(|code| code.jar?.name).unwrap_or_else(|| job.spec.name.clone());
+    let name = job
+        .code
+        .as_ref()
+        .and_then(|code| code.jar.as_ref()?.name.clone())
+        .unwrap_or_else(|| job.spec.name.clone());
     let is_script = Script::of_file(&name).is_some();
     if is_stored(context, view, package)? {
         if is_script && let Some(text) = scripts::shown(&context.app, &job.spec).await {
@@ -210,7 +214,8 @@ fn compare(
     let next = run_at(name, record, due_ms)?;
     // A job requires more than its template, so the requirements cannot be compared.
     let requires = next.requires.clone();
-    let earlier = RunTemplate::new(stated.clone(), job.options(), job.spec.clone(), requires, String::new());
+    let earlier =
+        RunTemplate::new(stated.clone(), job.options.clone(), job.spec.clone(), requires, String::new());
     let (old, new) = (run_fields(&earlier), run_fields(&next));
     let mut changed: BTreeSet<_> =
         old.keys().chain(new.keys()).filter(|field| old.get(*field) != new.get(*field)).cloned().collect();

@@ -32,7 +32,7 @@ pub(in crate::console) async fn show(context: Context, Path(name): Path<String>)
                     div.actions { (node_parts::drain_button(&context, node)) }
                 }
                 @if node.state() == "draining" { (drain_progress(node)) }
-                @for fault in node.record.faults().values() {
+                @for fault in node.record.faults.values() {
                     (callout(Tone::of("degraded"), "The process reports a fault", html! { p { (name) " " (fault) } }))
                 }
                 (card("registration", "Process", html! {}, registration(node)))
@@ -104,13 +104,13 @@ fn registration(node: &LiveNode) -> Markup {
             @if let Some(address) = node_address { (fact("Node API", address)) }
             @if node.record.runs_jobs() {
                 (fact("Slots in use", node_parts::slots(node)))
-                @let offer = node.record.offer();
+                @let offer = node.record.offer.clone();
                 @if !offer.enforcement.memory.is_empty() {
                     (fact("Memory reserved", node_parts::memory(node.used.memory_bytes, offer.memory_bytes)))
                     (fact("CPUs reserved", node_parts::cpus(node.used.cpu_millis, offer.cpu_millis)))
                     (fact("Limits enforced by", offer.enforcement.to_string()))
                 }
-                @if !node.record.labels().is_empty() { (fact("Labels", pairs(&node.record.labels()))) }
+                @if !node.record.labels.is_empty() { (fact("Labels", pairs(&node.record.labels))) }
                 (fact("Java", java.as_deref().unwrap_or("not found")))
             }
             @if let Some(flink) = flink { (fact("Flink cluster", flink)) }

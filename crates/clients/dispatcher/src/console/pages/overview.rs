@@ -162,7 +162,7 @@ async fn load(context: &Context) -> Result<Load, ApiError> {
     let live = context.app.live_jobs(Freshness::Linearizable).await?;
     let mut jobs = live.joined()?;
     // An application counts once, as the job of its JobManager.
-    jobs.retain(|job| !job.state().is_terminal() && !job.job.role().is_auxiliary());
+    jobs.retain(|job| !job.state().is_terminal() && !job.job.kind.is_auxiliary());
     let mut waits = BTreeMap::<_, Vec<_>>::new();
     for job in jobs.iter().filter(|job| context.app.audience.shows(&job.job.value)) {
         if let Some(reason) = job.waits_for(live.view(), context.now_ms) {

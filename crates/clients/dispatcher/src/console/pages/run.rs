@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use records::history::{AttemptSummary, JobFailure};
 use records::keys::encode_segment;
 use records::ownership::Owned as _;
-use records::record::{ENV_PREFIX, Job, JobRole, JobSpec};
+use records::record::{ENV_PREFIX, Job, JobKind, JobSpec};
 use records::schedules::check_name;
 use records::{JobId, TriggerId};
 
@@ -33,7 +33,7 @@ async fn show(context: &Context, id: &JobId) -> PageResult {
     let run = run_details::read(&context.app, id, context.now_ms).await?;
     let (job, state) = (&run.job.job.value, run.job.state());
     let end_ms = job.ended_at_ms.unwrap_or(context.now_ms);
-    let shows_script = context.may_see_inputs(job.owned_by()) && !job.role().is_auxiliary();
+    let shows_script = context.may_see_inputs(job.owned_by()) && !job.kind.is_auxiliary();
     let text = if shows_script { scripts::shown(&context.app, &job.spec).await } else { None };
     let files = match shown_attempt(context, &run) {
         Some(attempt) => Box::pin(work_files::render(context, id, job, attempt.number)).await,
@@ -46,7 +46,7 @@ async fn show(context: &Context, id: &JobId) -> PageResult {
                 p.muted {
                     bdi { (job.spec.name) } " · submitted " (ago(job.admitted_at_ms, context.now_ms))
                     @if let Some(user) = job.created_by() { " by " (user) } @if let Some(team) = job.team() { " for team " (team) }
-                    @if let Some(user) = job.started_by() { " · started by " (user) }
+                    @if let Some(user) = job.started_by.as_deref() { " · started by " (user) }
                     @if state.is_terminal() { " · took " (duration(end_ms.saturating_sub(job.admitted_at_ms))) }
                 }
             }
@@ -60,7 +60,7 @@ async fn show(context: &Context, id: &JobId) -> PageResult {
                 p { a href=(context.url("/ui/nodes")) { "See the nodes and their load" } }
             }))
         }
-        @if let Some(warning) = job.warning() {
+        @if let Some(warning) = job.warning.as_deref() {
             (callout(Tone::Warning, "Warning", html! { p { (warning) } }))
         }
         @if !run.timeline.attempts.is_empty() {
@@ -117,14 +117,14 @@ fn actions(context: &Context, run: &RunDetails) -> Markup {
         div.actions {
             @if let Some(url) = context.flink_job_url(id, job) { a.button href=(url) { "Open in Flink" } }
             // A copy of a deployment's job would run beside the deployment, outside its control.
-            @let is_own_run = !job.role().is_auxiliary() && job.membership().is_none();
+            @let is_own_run = !job.kind.is_auxiliary() && job.membership.is_none();
             @if context.may_submit() && is_own_run && context.may_see_inputs(job.owned_by()) {
                 a.button href=(context.url_with("/ui/submit", &[("from", id.as_str())])) { "Run again" }
             }
             @if context.may_change(job.owned_by()) {
-                @if !has_ended && job.snapshots().interval_ms.is_some() {
+                @if !has_ended && job.snapshots.interval_ms.is_some() {
                     (savepoint("Take savepoint", "", ""))
-                    @if job.membership().is_none() {
+                    @if job.membership.is_none() {
                         (savepoint("Stop with savepoint", "?stop=true", "The job ends once the savepoint has completed."))
                     }
                 }
@@ -177,7 +177,7 @@ fn standby_job_manager(context: &Context, run: &RunDetails) -> Markup {
 }
 
 fn snapshots(context: &Context, job: &Job) -> Markup {
-    let snapshots = job.snapshots();
+    let snapshots = &job.snapshots;
     let checkpoint = snapshots.checkpoint.iter().map(|it| ("checkpoint", it));
     let rows = html! { @for (kind, it) in checkpoint.chain(snapshots.savepoints.iter().rev().map(|it| ("savepoint", it))) {
         tr {
@@ -216,7 +216,7 @@ fn output(context: &Context, run: &RunDetails) -> Markup {
     let (id, number) = (&run.job.id, attempt.number);
     let streams =
         ["stdout", "stderr"].map(|it| (it, context.here_with("stream", it) + "#output-card", it == stream));
-    let missing = (run.job.job.role() == JobRole::SessionJob).then_some(
+    let missing = (run.job.job.kind == JobKind::SessionJob).then_some(
         "The node has no output. If main() ran on the JobManager, its output is in Flink's web UI.",
     );
     let source = [("attempt", &*number.to_string()), ("stream", stream)];
@@ -259,14 +259,14 @@ fn request(context: &Context, id: &JobId, job: &Job) -> Markup {
     html! {
         dl.facts {
             (fact("Job id", html! { code { (id) } }))
-            @if let Some(member) = job.membership() {
+            @if let Some(member) = job.membership.clone() {
                 (fact("Deployment", html! { a href=(context.deployment_url(&member.deployment)) { (member.deployment) } }))
             }
-            @if let Some(name) = job.options().labels.get("schedule").filter(|name| check_name(name).is_ok()) {
+            @if let Some(name) = job.options.labels.get("schedule").filter(|name| check_name(name).is_ok()) {
                 (fact("Schedule", html! { a href=(context.schedule_url(name)) { (name) } }))
             }
             (fact("Submitted", utc(job.admitted_at_ms)))
-            @if let Some(code) = job.code().filter(|_| shows_inputs) {
+            @if let Some(code) = job.code.as_ref().filter(|_| shows_inputs) {
                 (fact("Code", html! { @for (name, digest) in code.digests() { div { bdi { (name) } " " code { (digest) } } } }))
             }
             (fact("Entry class", spec.entry_class.as_deref().unwrap_or("from the manifest")))
@@ -278,14 +278,14 @@ fn request(context: &Context, id: &JobId, job: &Job) -> Markup {
             (fact("Engine", spec.engine.as_str()))
             @if let Some(application) = job.application() {
                 (fact("Mode", "application"))
-                @if let Some(version) = application.version { (fact("Flink version", version)) }
+                @if let Some(version) = &application.version { (fact("Flink version", version)) }
                 @if application.standby > 0 { (fact("Standby TaskManagers", application.standby)) }
             }
             @if let Some(own) = job.task_manager() {
                 (fact("Application", html! { a href=(context.url(&format!("/ui/jobs/{}", own.application))) { (own.application) } }))
             }
             (fact("Parallelism", job.parallelism().map_or("Flink's default".to_owned(), |it| it.to_string())))
-            @let options = job.options();
+            @let options = &job.options;
             @if let Some(memory) = options.memory { (fact("Memory", memory.to_string())) }
             @if let Some(cpus) = options.cpus { (fact("CPUs", cpus.to_string())) }
             @if let Some(limit) = options.time_limit { (fact("Time limit", limit.to_string())) }

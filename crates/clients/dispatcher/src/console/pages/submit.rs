@@ -42,7 +42,7 @@ struct Draft {
 impl Draft {
     fn of(repeat: Repeat) -> Self {
         let versions = |packages: &[PackageRef]| packages.iter().map(|it| it.id.to_string()).collect();
-        let (mut stated, mut options) = (repeat.stated.clone(), repeat.job.options());
+        let (mut stated, mut options) = (repeat.stated.clone(), repeat.job.options.clone());
         stated.jar_id = if let JarSource::Uploaded(key) = &repeat.jar { Some(key.jar.clone()) } else { None };
         stated.packages = Some(versions(repeat.job.libraries()));
         options.files = versions(repeat.job.file_packages());

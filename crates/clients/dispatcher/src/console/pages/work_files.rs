@@ -6,7 +6,7 @@ use flink_api::RestError;
 use maud::{Markup, html};
 use records::JobId;
 use records::ownership::Owned as _;
-use records::record::{Job, JobRole};
+use records::record::{Job, JobKind};
 use rest_types::{WorkFileKind, WorkFiles, WorkPath};
 use tokio::time::timeout;
 
@@ -23,7 +23,7 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) async fn render(context: &Context, id: &JobId, job: &Job, attempt: u32) -> Markup {
     // During an outage, the user's rights may be stale.
     let is_online = context.app.online.is_none() && context.app.contact.outage_ms().is_none();
-    if !is_online || job.role() != JobRole::Process || !context.may_see_inputs(job.owned_by()) {
+    if !is_online || job.kind != JobKind::Process || !context.may_see_inputs(job.owned_by()) {
         return html! {};
     }
     let path = String::from_utf8_lossy(context.params.bytes("files").unwrap_or_default());

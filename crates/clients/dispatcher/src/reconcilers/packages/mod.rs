@@ -184,7 +184,7 @@ impl PackageReconciler {
     /// and they would fill the disks.
     fn may_await_its_job(&self, package: &PackageId) -> bool {
         let found = self.packages.get(&PackageKey::new(package)).filter(|_| is_content_named(package));
-        found.is_some_and(|found| found.is_reused() || !self.pinned_files.contains(&found.op))
+        found.is_some_and(|found| found.is_reused || !self.pinned_files.contains(&found.op))
     }
 
     /// Returns true for a dead node's copy of an aborted create. Nothing can use that copy, and its record keeps the name

@@ -10,7 +10,7 @@ use flink_api::RestError;
 use http::StatusCode;
 use records::history::{output_scope, stored_output};
 use records::keys::{JobKey, NodeKey};
-use records::record::{Attempt, Job, NodeRef, display_wait_reason};
+use records::record::{Attempt, Job, NodeRef, WaitReason};
 use records::{JobId, Scope, View};
 
 use crate::error::{ApiError, bad_request, no_job};
@@ -109,8 +109,8 @@ pub(super) fn find_attempt<'a>(id: &JobId, job: &'a Job, wanted: &str) -> Result
     found.ok_or_else(|| {
         let waiting = job
             .waiting
-            .as_deref()
-            .map(display_wait_reason)
+            .as_ref()
+            .map(WaitReason::message)
             .map(|reason| format!("; waiting: {reason}"))
             .unwrap_or_default();
         let known: Vec<String> = job.attempts.iter().map(|attempt| attempt.number.to_string()).collect();

@@ -15,7 +15,7 @@ use http::StatusCode;
 use kv_client::Stored;
 use records::keys::{JobKey, encode_value};
 use records::ownership::{Actor, Owned as _};
-use records::record::{Job, JobRole};
+use records::record::{Job, JobKind};
 use records::{JobId, Rejection, Scope};
 use rest_types::{ErrorResponse, WorkFile, WorkFileKind, WorkFiles, WorkPath};
 use serde::de::DeserializeOwned;
@@ -58,7 +58,7 @@ impl<'a> WorkDir<'a> {
             let text = format!("only users who may change job {id} can read its files");
             return Err(RestError::new(StatusCode::FORBIDDEN, text).into());
         }
-        if job.role() != JobRole::Process {
+        if job.kind != JobKind::Process {
             return Err(conflict(format!(
                 "job {id} runs on Flink, whose working directories can hold the cluster's credentials; only the files \
                  of the engine process are served"
@@ -90,7 +90,7 @@ impl<'a> WorkDir<'a> {
     ) -> Result<WorkFiles, ApiError> {
         let response = self.request(path, &format!("cursor={cursor}&limit={limit}")).await?;
         let mut files: WorkFiles = self.parse(response).await?;
-        let secret_files = self.job.options().secret_files;
+        let secret_files = &self.job.options.secret_files;
         for entry in &mut files.entries {
             if secret_files.contains_key(&entry.path) {
                 entry.kind = WorkFileKind::Secret;
@@ -132,7 +132,7 @@ impl<'a> WorkDir<'a> {
     }
 
     async fn open(&self, path: &WorkPath, on_secret: OnSecret) -> Result<Content, ApiError> {
-        if self.job.options().secret_files.contains_key(path.as_str()) {
+        if self.job.options.secret_files.contains_key(path.as_str()) {
             return Err(conflict(format!("cannot read {path}: it is a secret file")));
         }
         let response = self.request(path, "download=true").await?;

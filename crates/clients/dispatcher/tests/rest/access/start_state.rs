@@ -69,7 +69,7 @@ impl SecuredCluster {
     pub(crate) async fn add_state_checker(&self) {
         self.add_flink_node(|node| {
             node.stopping = true;
-            node.set_disk_problem(Some("full"));
+            node.disk_problem = Some("full".to_owned());
         })
         .await;
     }
@@ -87,14 +87,14 @@ impl SecuredCluster {
         node.node_address = Some(listener.local_addr().unwrap().to_string());
         node.slots = 64;
         node.work_dir = Some("of n".into());
-        let mut offer = node.offer();
+        let mut offer = node.offer.clone();
         offer.memory_bytes = 1 << 40;
         offer.cpu_millis = 1_000_000;
-        node.set_offer(&offer);
+        node.offer = offer;
         let mut flink = records::record::Capabilities::default();
         flink.insert_flink("2.3");
         node.advertise(flink);
-        node.set_flink_line(Some("2.3"));
+        node.flink_line = Some("2.3".to_owned());
         node.advertise(Capability::FLINK_APPLICATIONS);
         node.advertise(Capability::EARLIER_STATE);
         change(&mut node);

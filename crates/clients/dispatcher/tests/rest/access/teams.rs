@@ -53,7 +53,7 @@ pub(super) async fn make_adoptable(cluster: &SecuredCluster, job: &str) {
     let key = JobKey { job: job.parse().unwrap() };
     let planner = |view: &records::View| {
         let mut job = view.get(&key)?.unwrap().value;
-        job.extra.insert("snapshots".into(), json!({ "interval-ms": 1000 }));
+        job.snapshots.interval_ms = Some(1000);
         Ok(TxnBuilder::new().if_unchanged_since(view, &key).put(&key, &job).returning(()))
     };
     commit(&cluster.kv, &Scope::default().and_key(&key), planner).await.unwrap();

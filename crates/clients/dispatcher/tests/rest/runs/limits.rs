@@ -214,15 +214,15 @@ fn the_largest_transaction_of_a_run_fits_into_the_store() {
     let stated = 3 * largest.len();
     let attempt = Attempt {
         number: u32::MAX,
-        owner: NodeRef { node: "n".repeat(255), incarnation: i64::MAX },
+        owner: NodeRef::new("n".repeat(255), i64::MAX),
         epoch: i64::MAX,
         started_at_ms: u64::MAX,
         not_started: true,
         job_manager: Some("j".repeat(64)),
+        extra: Default::default(),
     };
     let json_len = |value: &Value| value.to_string().len();
-    let package =
-        PackageRef { id: PackageId::new(&"p".repeat(128), &"1".repeat(64)).unwrap(), op: "o".repeat(64) };
+    let package = PackageRef::new(PackageId::new(&"p".repeat(128), &"1".repeat(64)).unwrap(), "o".repeat(64));
     let variable_fields = json_len(&json!(attempt)) * Job::MAX_ATTEMPTS_KEPT
         + json_len(&json!(attempt.owner)) * Job::MAX_UNFIT_KEPT
         // Each package is named in the run, in the job, in a precondition and in its pin.

@@ -105,7 +105,7 @@ impl FakeNode {
             flink: None,
             flink_home: None,
             stopping: false,
-            extra: Default::default(),
+            ..Default::default()
         };
         node.advertise(records::record::Capability::SYSTEM_PROPERTIES);
         let request = Register { name: name.into(), node, lease };
@@ -289,7 +289,8 @@ impl FakeNode {
     }
 
     async fn end(&self, id: &JobId, epoch: i64, state: JobState, stage: Stage, text: &str) {
-        let exit = Exit { code: Some(1), signal: None, class: None, text: text.into() };
+        let exit =
+            Exit { code: Some(1), signal: None, class: None, text: text.into(), extra: Default::default() };
         let ending = Ending { state, exit, created: stage == Stage::JobCreated, retention: 0, now_ms: 3 };
         let scope = Scope::default().and_job(id);
         if state == JobState::Failed {
@@ -314,7 +315,13 @@ async fn put_package(
         let path = part.file_name().unwrap_or_default().to_owned();
         let content = part.bytes().await.unwrap();
         let hash = blake3::hash(&content).to_hex().to_string();
-        files.push(ManifestFile { path, size: content.len() as u64, hash, executable: false });
+        files.push(ManifestFile {
+            path,
+            size: content.len() as u64,
+            hash,
+            executable: false,
+            extra: Default::default(),
+        });
     }
     node.0.puts.fetch_add(1, Ordering::SeqCst);
     let fault = node.0.next_put_fault.lock().take();
@@ -350,11 +357,16 @@ async fn put_package(
         request: None,
         created_at_ms: 0,
         from: None,
+        ownership: Default::default(),
+        records_modes: false,
+        is_reused: false,
+        is_for_all_nodes: false,
+        keeps_files: false,
         extra: Default::default(),
     };
     let (key, copy_key) = (PackageKey::new(&package), CopyKey::new(&package, &node.me().node));
     let copy = node.copy(&op);
-    let manifest = Manifest { files, holders: vec![package.to_string()], extra: Default::default() };
+    let manifest = Manifest { files, holders: vec![package.to_string()], ..Default::default() };
     let manifest_key = ManifestKey { digest: op };
     let done = commit(&node.0.kv, &Scope::package(&package), |_| {
         let txn = TxnBuilder::new().if_absent(&key).put(&key, &record).put(&copy_key, &copy);

@@ -32,7 +32,7 @@ pub(crate) fn is_sql(job: &Job) -> bool {
 
 /// Returns the setting that limits a deployment's script to one job.
 pub(super) fn deployment_setting(job: &Job) -> Option<Setting> {
-    (is_sql(job) && job.membership().is_some())
+    (is_sql(job) && job.membership.is_some())
         .then(|| (format!("{}deployment", Script::SETTINGS_PREFIX), "true".to_owned()))
 }
 

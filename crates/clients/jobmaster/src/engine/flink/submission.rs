@@ -230,7 +230,13 @@ pub(crate) fn judge(dir: &AttemptDir, exit: &ExitRecord) -> Exit {
     let outputs = ["stderr", "stdout"].map(|stream| logs::last_lines(dir.path(), stream, SEARCHED_LINES));
     let mut text = cause(&outputs[0]).or_else(|| cause(&outputs[1])).unwrap_or_else(|| last_line(&outputs));
     finish(&mut text);
-    Exit { code: exit.code, signal: exit.signal, class: Some(ExitClass::MainFailed.to_string()), text }
+    Exit {
+        code: exit.code,
+        signal: exit.signal,
+        class: Some(ExitClass::MainFailed.to_string()),
+        text,
+        extra: Default::default(),
+    }
 }
 
 /// Converts a JobManager's rejection of a submission to a failure.

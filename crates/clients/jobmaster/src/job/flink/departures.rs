@@ -13,14 +13,14 @@ pub(super) struct Departures {
 }
 
 impl Departures {
-    pub(crate) fn observe(&mut self, application: Option<Application>) {
+    pub(crate) fn observe(&mut self, application: Option<&Application>) {
         let Some(application) = application else { return };
         if application.has_leaving_task_manager()
             || self.known.iter().any(|number| !application.task_managers.contains(number))
         {
             self.last_at = Some(Instant::now());
         }
-        self.known = application.task_managers;
+        self.known.clone_from(&application.task_managers);
     }
 
     pub(crate) fn any_within(&self, time: Duration) -> bool {
@@ -38,7 +38,7 @@ mod tests {
         let seen = [vec![1], vec![1, 2], vec![2, 3]].map(|numbers| {
             let mut application = Application::default();
             application.task_managers = numbers;
-            departures.observe(Some(application));
+            departures.observe(Some(&application));
             departures.any_within(Duration::MAX)
         });
         assert_eq!(seen, [false, false, true]);

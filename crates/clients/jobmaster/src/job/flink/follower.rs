@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use flink_api::responses::JobStatus;
-use records::jobs::WaitCause;
+use records::record::WaitReason;
 use tokio::time::Instant;
 
 use super::condition::{Condition, PollHistory};
@@ -47,7 +47,7 @@ pub(super) struct Decision {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Next {
     /// Record this wait reason, or that there is none, and poll again.
-    Report(Option<String>),
+    Report(Option<WaitReason>),
     /// Record the job as RESTARTING, with the cause of the restart at this time, and poll again.
     ReportRestart { restart_ms: Option<u64> },
     /// End the run with the state of the own job.
@@ -133,8 +133,8 @@ impl Follower {
             Condition::Restarting => {
                 return Next::ReportRestart { restart_ms: self.history.last_restart_ms() };
             }
-            // Dispatchers recognize a restore by its exact text, so nothing may be added to it.
-            Condition::Initializing => return Next::Report(Some(WaitCause::Restore.describe(""))),
+            // Dispatchers of 0.6.0 recognize a restore by its exact text, so nothing may be added to it.
+            Condition::Initializing => return Next::Report(Some(WaitReason::restore())),
             Condition::Missing(time) if time >= self.forgotten_after => return Next::GiveUp,
             Condition::Missing(_) => Some(AWAITS_RECOVERY.to_owned()),
             Condition::Running if context.tolerates_shortage => restarting_further,
@@ -146,10 +146,11 @@ impl Follower {
                 slot_shortage.or_else(|| Some(format!("the job is {state} on the Flink cluster")))
             }
         };
-        Next::Report(match (reason, missing_task_manager) {
+        let text = match (reason, missing_task_manager) {
             (Some(reason), Some(missing)) => Some(format!("{reason}; {missing}")),
             (reason, missing) => reason.or(missing),
-        })
+        };
+        Next::Report(text.map(WaitReason::other))
     }
 
     /// Every later poll lists the failed job again, and reading its cause takes seconds.
@@ -170,7 +171,7 @@ fn after_finish(seen: &Observation, context: Context) -> Next {
         None if context.is_main_running => AWAITS_MAIN.to_owned(),
         None => return Next::End,
     };
-    Next::Report(Some(context.slot_shortage.unwrap_or(reason)))
+    Next::Report(Some(WaitReason::other(context.slot_shortage.unwrap_or(reason))))
 }
 
 /// Names the first further job that is in a matching state.
@@ -211,14 +212,20 @@ mod tests {
     fn a_finished_job_that_flink_drops_ends_with_its_further_job() {
         let [_, dropped, last] =
             decide([(Some(Finished), Some(Running)), (None, Some(Running)), (None, Some(Finished))]);
-        assert_eq!(dropped.next, Next::Report(Some("job b, which main() also submitted, is RUNNING".into())));
+        assert_eq!(
+            dropped.next,
+            Next::Report(Some(WaitReason::other("job b, which main() also submitted, is RUNNING")))
+        );
         assert_eq!((last.state, last.next), (Finished, Next::End));
     }
 
     #[test]
     fn a_run_whose_further_job_has_vanished_does_not_finish() {
         let [_, lost, last] = decide([(Some(Finished), Some(Running)), (None, None), (None, None)]);
-        assert_eq!([lost.next, last.next], [Next::Report(Some(AWAITS_RECOVERY.into())), Next::GiveUp]);
+        assert_eq!(
+            [lost.next, last.next],
+            [Next::Report(Some(WaitReason::other(AWAITS_RECOVERY))), Next::GiveUp]
+        );
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use job_guard::spec::AttemptDir;
 use records::applications::report;
 use records::keys::{FlinkLeaderKey, JobKey};
-use records::record::{Application, Exit, ExitClass, Hold, Job, JobRole, JobState};
+use records::record::{Application, Exit, ExitClass, Hold, Job, JobState};
 use records::{Scope, View};
 use tokio::time::sleep;
 
@@ -26,7 +26,7 @@ pub(super) async fn supervise_hold(owner: &Owner, flink: &Flink, job: &Job, dir:
         if let Err(exit) = check(owner, job, dir).await {
             return StopReason::failed(exit, false);
         }
-        if job.role() == JobRole::Check {
+        if job.kind.is_check() {
             return StopReason::Over { state: JobState::Finished, exit: Exit::default(), created: true };
         }
         while has_task_managers(owner, flink).await != Some(true) {
@@ -47,7 +47,7 @@ pub(super) async fn supervise_hold(owner: &Owner, flink: &Flink, job: &Job, dir:
 
 async fn check(owner: &Owner, job: &Job, dir: &AttemptDir) -> Result<(), Exit> {
     let graph = read_report(dir).await;
-    let mut warnings = match graph.verdict(job.state_check().as_ref(), script::is_sql(job)) {
+    let mut warnings = match graph.verdict(job.state_check.as_ref(), script::is_sql(job)) {
         Ok(warnings) => warnings,
         Err(reason) => {
             return Err(failure(ExitClass::CheckFailed, shown(owner, &reason, MAX_REJECTION_CHARS).await));
@@ -75,14 +75,14 @@ async fn waiting_job(owner: &Owner) -> Option<Job> {
     let view = View::load(&*owner.node.kv, Scope::default().and_key(&own).and_key(&leader)).await.ok()?;
     let (job, leader) = (view.readable(&own).ok()??.value, view.readable(&leader).ok()??);
     // The key of a JobManager that has died stays until its successor replaces it.
-    let is_own = leader.epoch().is_none_or(|epoch| epoch == owner.epoch);
-    (is_own && leader.awaits_release()).then_some(job)
+    let is_own = leader.epoch.is_none_or(|epoch| epoch == owner.epoch);
+    (is_own && leader.awaits_release).then_some(job)
 }
 
 async fn has_task_managers(owner: &Owner, flink: &Flink) -> Option<bool> {
     let present = flink.cluster.task_managers().await.ok().filter(|present| !present.is_empty())?;
     let job = waiting_job(owner).await?;
     let application = job.application()?;
-    let needed = application.task_managers_for(job.spec.parallelism) - application.standby as usize;
+    let needed = job.wanted_task_managers(application) - application.standby as usize;
     Some(present.len() >= needed && !job.lacks_graph_slots())
 }

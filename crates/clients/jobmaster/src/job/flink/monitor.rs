@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use flink_api::cluster::ClusterError;
 use flink_api::responses::JobStatus;
-use records::jobs::{WaitCause, main_ended};
-use records::record::{Exit, ExitClass, Job, JobRole, JobState, root_cause};
+use records::jobs::main_ended;
+use records::record::{Exit, ExitClass, Job, JobKind, JobState, WaitReason, root_cause};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::departures::Departures;
@@ -67,11 +67,11 @@ impl<'a> Monitor<'a> {
                 self.record_further_failure(&id, state).await;
             }
             match next {
-                Next::Report(waiting) => self.observer.report_running(waiting.as_deref()).await,
+                Next::Report(waiting) => self.observer.report_running(waiting).await,
                 Next::ReportRestart { restart_ms } => {
                     let reason = self.restart_reason(restart_ms, &mut restart).await;
-                    let reason = self.observer.with_task_manager_failure(Some(reason));
-                    self.observer.report_restarting(reason.as_deref()).await;
+                    let reason = self.observer.with_task_manager_failure(reason);
+                    self.observer.report_restarting(Some(reason)).await;
                 }
                 Next::End => return self.end(job, main, state).await,
                 Next::GiveUp => return StopReason::failed(failure(ExitClass::EngineForgot, FORGOTTEN), true),
@@ -88,7 +88,7 @@ impl<'a> Monitor<'a> {
             is_main_running: main.is_some(),
             expects_restart: rescale::is_in_progress(self.owner) || departures.any_within(DEPARTURE_TIME),
             slot_shortage: record.and_then(|record| record.slot_shortage()),
-            tolerates_shortage: job.membership().is_some() && job.spec.has_adaptive_scheduler(),
+            tolerates_shortage: job.membership.is_some() && job.spec.has_adaptive_scheduler(),
             missing_task_manager: self.observer.why_task_manager_is_missing(),
         }
     }
@@ -97,8 +97,10 @@ impl<'a> Monitor<'a> {
     async fn end(&self, job: &Job, main: &mut Option<Main<'_>>, state: JobStatus) -> StopReason {
         // Reading the cause and the last checkpoint takes seconds. Without a wait reason, the job's deployment would count
         // them as time for which the job has run, and could call a failed generation healthy.
-        if state != JobStatus::Finished && job.membership().is_some() {
-            self.observer.report(Some(&format!("the job is {state} on the Flink cluster"))).await;
+        if state != JobStatus::Finished && job.membership.is_some() {
+            self.observer
+                .report(Some(WaitReason::other(format!("the job is {state} on the Flink cluster"))))
+                .await;
         }
         // Lets main() handle the exception and write its output before it is stopped.
         if main.is_some()
@@ -124,14 +126,14 @@ impl<'a> Monitor<'a> {
     }
 
     /// The wait reason of a restarting job. Flink caches its exception history, so a cause can appear late.
-    async fn restart_reason(&self, restart_ms: Option<u64>, known: &mut RestartCause) -> String {
+    async fn restart_reason(&self, restart_ms: Option<u64>, known: &mut RestartCause) -> WaitReason {
         if known.text.is_empty() || known.restart != restart_ms {
             let (_, trace) = self.flink.cluster.failure(self.owner.id.as_str()).await.unwrap_or_default();
             let trace = self.owner.masked(&trace).await;
             let text = root_cause(&trace).chars().take(RESTART_CAUSE_CHARS).collect();
             *known = RestartCause { restart: restart_ms, text };
         }
-        WaitCause::FlinkRestart.describe(&known.text)
+        WaitReason::flink_restart(&known.text)
     }
 
     async fn ended_on_cluster(&self, state: JobStatus) -> StopReason {
@@ -154,9 +156,9 @@ impl<'a> Monitor<'a> {
     /// True if the main() of a script on a session cluster was lost while further steps waited for its first job.
     async fn has_lost_steps(&self, job: &Job) -> bool {
         if !script::is_sql(job)
-            || job.role() != JobRole::SessionJob
-            || job.membership().is_some()
-            || !job.is_main_pending()
+            || job.kind != JobKind::SessionJob
+            || job.membership.is_some()
+            || !job.is_main_pending
         {
             return false;
         }
@@ -272,9 +274,7 @@ struct RestartCause {
 fn finished(job: &Job) -> (JobState, Exit) {
     match job.main_failure() {
         Some(exit) => (JobState::Failed, exit.clone()),
-        None if job.is_main_pending() => {
-            (JobState::Finished, failure(ExitClass::MainInterrupted, INTERRUPTED))
-        }
+        None if job.is_main_pending => (JobState::Finished, failure(ExitClass::MainInterrupted, INTERRUPTED)),
         None => (JobState::Finished, Exit::default()),
     }
 }

@@ -66,7 +66,7 @@ pub(crate) async fn prepare_move(
                 Ok(_) | Err(_) => tracing::info!("the process moves before all replacements are ready"),
             }
         }
-        if application.snapshots().interval_ms != Some(0) {
+        if application.snapshots.interval_ms != Some(0) {
             // Flink's cause may quote a secret.
             match timeout(CHECKPOINT_TIMEOUT, operations::checkpoint(&flink, id.as_str())).await {
                 Ok(Ok(())) => tracing::info!("took a checkpoint before the process moves"),

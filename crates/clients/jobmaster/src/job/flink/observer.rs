@@ -3,9 +3,9 @@
 use client_runtime::now_ms;
 use flink_api::cluster::ClusterError;
 use flink_api::responses::JobStatus;
-use records::jobs::{WaitCause, report_health_at, say_waiting_at};
+use records::jobs::{report_health_at, say_waiting_at};
 use records::keys::JobKey;
-use records::record::JobState;
+use records::record::{JobState, WaitCause, WaitReason};
 use records::{JobId, Scope};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -100,7 +100,7 @@ impl<'a> ClusterObserver<'a> {
         }
         tracing::warn!(%error, "waiting for the Flink cluster");
         let (id, epoch, reason) =
-            (&self.owner.id, self.owner.epoch, WaitCause::FlinkOutage.describe(&error.to_string()));
+            (&self.owner.id, self.owner.epoch, WaitReason::flink_outage(&error.to_string()));
         self.owner.note(|view| say_waiting_at(view, id, epoch, Some(&reason), now_ms())).await;
     }
 
@@ -109,34 +109,38 @@ impl<'a> ClusterObserver<'a> {
     }
 
     /// Adds the failure of a missing TaskManager to a reason, because it is probably the cause.
-    pub(crate) fn with_task_manager_failure(&self, reason: Option<String>) -> Option<String> {
-        let failure = self.why_task_manager_is_missing();
-        reason.into_iter().chain(failure).reduce(|reason, failure| format!("{reason}; {failure}"))
+    pub(crate) fn with_task_manager_failure(&self, reason: WaitReason) -> WaitReason {
+        match self.why_task_manager_is_missing() {
+            Some(failure) => reason.followed_by(&format!("; {failure}")),
+            None => reason,
+        }
     }
 
     /// Records what the job waits for, or that it no longer waits.
-    pub(crate) async fn report(&self, waiting: Option<&str>) {
+    pub(crate) async fn report(&self, waiting: Option<WaitReason>) {
         let is_restarting = self.recorded().is_some_and(|(is_restarting, _)| is_restarting);
         self.report_health(is_restarting, waiting).await;
     }
 
     /// Like [`Self::report`], and records the job as RUNNING.
-    pub(crate) async fn report_running(&self, waiting: Option<&str>) {
+    pub(crate) async fn report_running(&self, waiting: Option<WaitReason>) {
         self.report_health(false, waiting).await;
     }
 
     /// Like [`Self::report`], and records the job as RESTARTING.
-    pub(crate) async fn report_restarting(&self, waiting: Option<&str>) {
+    pub(crate) async fn report_restarting(&self, waiting: Option<WaitReason>) {
         self.report_health(true, waiting).await;
     }
 
-    async fn report_health(&self, is_restarting: bool, waiting: Option<&str>) {
-        if self.recorded() == Some((is_restarting, waiting.map(Into::into))) {
+    async fn report_health(&self, is_restarting: bool, waiting: Option<WaitReason>) {
+        if self.recorded() == Some((is_restarting, waiting.clone())) {
             return;
         }
-        tracing::info!(is_restarting, waiting, "the job's status changed");
+        tracing::info!(is_restarting, waiting = waiting.as_deref(), "the job's status changed");
         let (id, epoch) = (&self.owner.id, self.owner.epoch);
-        self.owner.note(|view| report_health_at(view, id, epoch, is_restarting, waiting, now_ms())).await;
+        self.owner
+            .note(|view| report_health_at(view, id, epoch, is_restarting, waiting.as_ref(), now_ms()))
+            .await;
     }
 
     /// Whether a job belongs to a run of its own: users can choose ids that look derived. Such a job may be on
@@ -149,7 +153,7 @@ impl<'a> ClusterObserver<'a> {
     }
 
     /// Whether the record says RESTARTING, and its wait reason. The watch cache may lag; the next poll corrects that.
-    fn recorded(&self) -> Option<(bool, Option<String>)> {
+    fn recorded(&self) -> Option<(bool, Option<WaitReason>)> {
         let job = self.owner.cached()?;
         Some((job.state == JobState::Restarting, job.waiting))
     }

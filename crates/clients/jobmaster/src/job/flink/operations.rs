@@ -24,7 +24,8 @@ pub(super) async fn savepoint(
     job: &Job,
     request: &SnapshotRequest,
 ) -> Result<String, String> {
-    let limit = Duration::from_millis(job.tracking().backend.unwrap_or_default().savepoint_timeout_ms());
+    let limit =
+        Duration::from_millis(job.tracking.backend.clone().unwrap_or_default().savepoint_timeout_ms());
     let (trigger, stops) = (request.flink_trigger(), request.action == SnapshotAction::Stop);
     let wanted = SavepointRequest {
         trigger: &trigger,
@@ -38,7 +39,7 @@ pub(super) async fn savepoint(
         Err(format!("Flink reported no result within its checkpoint timeout of {} s", limit.as_secs()))
     })?;
     // Flink recovers only from checkpoints, so this one keeps the job from ever going back before the savepoint.
-    if !stops && job.keeps_state() && job.snapshots().interval_ms != Some(0) {
+    if !stops && job.keeps_state() && job.snapshots.interval_ms != Some(0) {
         let result =
             timeout(limit, checkpoint(flink, id)).await.unwrap_or_else(|_| Err("it timed out".into()));
         if result.is_err() {

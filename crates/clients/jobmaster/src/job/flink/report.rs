@@ -6,7 +6,7 @@ use flink_api::cluster::{ClusterError, Completed};
 use flink_api::responses::JobStatus;
 use records::JobId;
 use records::jobs::{Checkpointing, Report, Restored};
-use records::record::{Backend, Job, JobRole, StateSnapshot};
+use records::record::{Backend, Job, JobKind, StateSnapshot};
 
 use super::onsets::Onsets;
 use crate::engine::flink::Flink;
@@ -31,7 +31,7 @@ pub(super) async fn settings(
     }
     let mut is_batch = false;
     let mut checkpoints_kept = 1;
-    if job.membership().is_some() {
+    if job.membership.is_some() {
         is_batch = flink.cluster.execution(id.as_str()).await?.is_batch;
         let values = configured(flink, job, &KEPT_KEYS).await?;
         checkpoints_kept = values.iter().filter_map(|value| value.parse().ok()).max().unwrap_or(1);
@@ -98,7 +98,7 @@ pub(super) async fn read(
 /// Returns for how long the cluster caches a job's statistics. Only a deployment depends on their own setting.
 pub(super) async fn cache_time(flink: &Flink, job: &Job) -> Result<Duration, ClusterError> {
     let general = flink.cluster.cache_time().await?;
-    if job.membership().is_none() {
+    if job.membership.is_none() {
         return Ok(general);
     }
     let values = configured(flink, job, &[CACHE_KEY]).await?;
@@ -115,11 +115,11 @@ pub(super) async fn checkpoint_directory(
     id: &JobId,
     job: &Job,
 ) -> Result<Option<String>, ClusterError> {
-    if let Some(recorded) = job.snapshots().checkpoint {
-        return Ok(recorded.path.and_then(|path| Some(path.rsplit_once("/chk-")?.0.to_owned())));
+    if let Some(recorded) = &job.snapshots.checkpoint {
+        return Ok(recorded.path.as_ref().and_then(|path| Some(path.rsplit_once("/chk-")?.0.to_owned())));
     }
     // An application's JobManager has recorded its newest state in the store, and is dead by now.
-    if job.membership().is_none() || job.role() != JobRole::SessionJob {
+    if job.membership.is_none() || job.kind != JobKind::SessionJob {
         return Ok(None);
     }
     let is_renamed = flink.cluster.about().await?.has_renamed_checkpoint_keys();

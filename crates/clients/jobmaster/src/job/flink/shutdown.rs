@@ -42,8 +42,5 @@ async fn is_stopped(owner: &Owner, application: &JobId) -> bool {
     else {
         return false;
     };
-    view.readable(&key)
-        .ok()
-        .flatten()
-        .is_some_and(|job| job.membership().is_some() && job.snapshots().stopped)
+    view.readable(&key).ok().flatten().is_some_and(|job| job.membership.is_some() && job.snapshots.stopped)
 }

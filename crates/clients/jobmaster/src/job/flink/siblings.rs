@@ -5,7 +5,7 @@
 
 use flink_api::cluster::ClusterError;
 use records::deployments::{Sibling, sibling};
-use records::record::{Job, Membership};
+use records::record::{Job, Membership, WaitReason};
 use tokio::time::sleep;
 
 use super::observer::ClusterObserver;
@@ -22,7 +22,7 @@ pub(super) struct Siblings<'a> {
 impl<'a> Siblings<'a> {
     /// Returns `None` for a job without a deployment.
     pub(crate) fn of(owner: &'a Owner, flink: &'a Flink, job: &Job) -> Option<Self> {
-        Some(Self { owner, flink, member: job.membership()? })
+        Some(Self { owner, flink, member: job.membership.clone()? })
     }
 
     /// Waits until the cluster runs no other job of the deployment, and cancels those that were replaced.
@@ -32,7 +32,9 @@ impl<'a> Siblings<'a> {
                 Ok(None) => return,
                 Ok(Some((id, Sibling::Earlier))) => {
                     observer
-                        .report(Some(&format!("waiting for Flink to cancel job {id} of the same deployment")))
+                        .report(Some(WaitReason::other(format!(
+                            "waiting for Flink to cancel job {id} of the same deployment"
+                        ))))
                         .await;
                     cancel(self.flink, &id).await;
                 }
@@ -40,7 +42,7 @@ impl<'a> Siblings<'a> {
                     let reason = format!(
                         "waiting for job {id} of the same deployment, which the store does not know: stop it on Flink"
                     );
-                    observer.report(Some(&reason)).await;
+                    observer.report(Some(WaitReason::other(reason))).await;
                 }
                 Err(error) => observer.report_outage(&error).await,
             }

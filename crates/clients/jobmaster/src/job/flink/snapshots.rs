@@ -86,21 +86,20 @@ impl<'a> SnapshotTracker<'a> {
         loop {
             let cached = views.borrow_and_update().readable(&JobKey::new(&self.owner.id)).ok().flatten();
             // The watch cache does not follow this owner's own writes, so it only tells when to read the record.
-            let number = |job: &Job| job.snapshots().requests.last().map(|last| last.number);
-            let has_news = |job: &Job| {
-                number(job) > number(&self.known) || job.state_policy() != self.known.state_policy()
-            };
+            let number = |job: &Job| job.snapshots.requests.last().map(|last| last.number);
+            let has_news =
+                |job: &Job| number(job) > number(&self.known) || job.state_policy != self.known.state_policy;
             if cached.is_some_and(|job| has_news(&job))
                 && let Ok(job) = self.owner.read().await
             {
                 self.known = job;
             }
-            let request = self.known.snapshots().pending().cloned();
+            let request = self.known.snapshots.pending().cloned();
             // Also before a savepoint, which must not be taken of the wrong state.
             if due <= Instant::now() || request.as_ref().is_some_and(|request| !request.started) {
                 due = Instant::now() + self.poll().await.unwrap_or(PERIOD);
             }
-            if let Some(reason) = self.known.tracking().rejection {
+            if let Some(reason) = self.known.tracking.rejection.as_deref() {
                 tracing::error!(reason, "the job runs on the wrong state; cancelling it");
                 match operations::cancel(self.flink, self.owner.id.as_str()).await {}
             }
@@ -124,7 +123,12 @@ impl<'a> SnapshotTracker<'a> {
         if let Some(dir) = &self.dir {
             self.has_async_state |= read_report(dir).await.has_async_state;
         }
-        if self.known.tracking().backend.is_none_or(|backend| self.has_async_state && !backend.is_native_only)
+        if self
+            .known
+            .tracking
+            .backend
+            .as_ref()
+            .is_none_or(|backend| self.has_async_state && !backend.is_native_only)
         {
             let is_initializing =
                 self.flink.status(&self.owner.id).await?.is_none_or(|state| state == JobStatus::Initializing);
@@ -134,7 +138,7 @@ impl<'a> SnapshotTracker<'a> {
         }
         let report = self.report().await?;
         self.write(Observed::Running(report)).await;
-        let snapshots = self.known.snapshots();
+        let snapshots = self.known.snapshots.clone();
         Ok(match snapshots.interval_ms {
             Some(0) if !self.known.keeps_state() => IDLE_POLL,
             // The first checkpoint decides on the health of a deployment.
@@ -301,7 +305,7 @@ impl<'a> SnapshotTracker<'a> {
         if report.has_triggered || report.restored.is_some() || !self.was_created {
             return Ok(true);
         }
-        let is_member = self.known.membership().is_some();
+        let is_member = self.known.membership.is_some();
         Ok(!is_member || self.flink.cluster.execution(self.owner.id.as_str()).await?.has_tasks)
     }
 
@@ -318,8 +322,8 @@ impl<'a> SnapshotTracker<'a> {
             Ok(job) => job,
             Err(fenced) => return fenced,
         };
-        let is_member = self.known.membership().is_some();
-        if is_unknown || self.known.snapshots().confirmed || !(is_member || self.was_created) {
+        let is_member = self.known.membership.is_some();
+        if is_unknown || self.known.snapshots.confirmed || !(is_member || self.was_created) {
             return halt;
         }
         while let Err(error) = self.confirm(is_member).await {
@@ -339,7 +343,7 @@ impl<'a> SnapshotTracker<'a> {
     }
 
     async fn confirm(&mut self, is_member: bool) -> Result<(), ClusterError> {
-        let (id, ended_at, snapshots) = (&self.owner.id, Instant::now(), self.known.snapshots());
+        let (id, ended_at, snapshots) = (&self.owner.id, Instant::now(), self.known.snapshots.clone());
         if let Some(stop) = snapshots.pending()
             && self.known.has_unsettled_stop()
             && !self.known.must_verify_savepoints()

@@ -6,7 +6,7 @@ use flink_api::responses::JobStatus;
 use futures_util::FutureExt as _;
 use job_guard::spec::{AttemptDir, ExitRecord};
 use records::jobs::{adopt, created, submit};
-use records::record::{Exit, ExitClass, Job};
+use records::record::{Exit, ExitClass, Job, WaitReason};
 use rustix::process::Signal;
 use tokio::sync::SemaphorePermit;
 use tokio::time::{sleep, timeout};
@@ -119,7 +119,7 @@ impl<'a> Submission<'a> {
                 if state != JobStatus::Initializing {
                     return observer.report(None).await;
                 }
-                observer.report(Some("waiting for Flink to initialize the job")).await;
+                observer.report(Some(WaitReason::other("waiting for Flink to initialize the job"))).await;
             }
         };
         tokio::select! {
@@ -138,7 +138,7 @@ impl<'a> Submission<'a> {
     ) -> Result<Begin<'a>, StopReason> {
         until_may_start(self.owner, job).await;
         // Flink logs an error for the status of an unknown job, so it is only requested if the job can be there.
-        let member = job.membership();
+        let member = job.membership.clone();
         let is_foreign = member.as_ref().is_some_and(|member| member.adopted);
         // No job of the deployment is processing now.
         observer.is_urgent = member.is_some();
@@ -205,7 +205,7 @@ impl<'a> Submission<'a> {
             "waiting for a submission permit on node {node}: other runs have not submitted their jobs yet \
              (engine.flink.submissions = {limit})"
         );
-        observer.report(Some(&reason)).await;
+        observer.report(Some(WaitReason::other(reason))).await;
         // The semaphore is never closed.
         self.flink.submissions.acquire().await.map_err(|_| StopReason::Released("stopping".into()))
     }

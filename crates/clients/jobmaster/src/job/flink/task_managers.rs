@@ -33,7 +33,7 @@ pub(super) async fn until_no_task_manager_starts(
         let _ = tokio::join!(sleep(PERIOD), polls.changed());
         let Ok(present) = flink.cluster.task_managers().await else { continue };
         let job = owner.cached();
-        let Some((mut application, job)) = job.and_then(|job| Some((job.application()?, job))) else {
+        let Some((mut application, job)) = job.and_then(|job| Some((job.application()?.clone(), job))) else {
             continue;
         };
         if !present.is_empty() && !application.has_had_task_manager {

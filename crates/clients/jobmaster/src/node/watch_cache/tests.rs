@@ -20,7 +20,7 @@ fn id(number: u128) -> JobId {
 
 /// Returns a write of a job that is placed on `node`.
 fn job(number: u128, node: &str, state: &str) -> Op {
-    let program = PackageRef { id: PackageId::new("p", "1").unwrap(), op: "op".into() };
+    let program = PackageRef::new(PackageId::new("p", "1").unwrap(), "op".into());
     let record = json!({
         "v": 1, "trigger": "t", "state": state, "admitted_at_ms": 0,
         "spec": { "name": "Main", "program": program, "jar_file": "a.jar", "parallelism": 1 },

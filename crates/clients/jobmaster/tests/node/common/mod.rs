@@ -421,7 +421,7 @@ pub(crate) async fn create_package(
         .unwrap()
         .op
         .clone();
-    PackageRef { id: package, op }
+    PackageRef::new(package, op)
 }
 
 /// Stands in for a dispatcher: places the jobs that have no owner, and completes the removals of packages.

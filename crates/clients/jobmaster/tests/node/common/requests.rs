@@ -42,7 +42,7 @@ pub(crate) fn node_record(boot: &str, node_address: Option<String>) -> Node {
         flink: None,
         flink_home: None,
         stopping: false,
-        extra: Default::default(),
+        ..Default::default()
     }
 }
 
@@ -134,5 +134,6 @@ pub(crate) fn spec(program: &PackageRef, class: &str, args: &[&str]) -> JobSpec 
         configuration: Default::default(),
         restart: RestartStrategy::OnContainerLoss,
         on_lost_store: Default::default(),
+        extra: Default::default(),
     }
 }

@@ -150,7 +150,7 @@ impl Fixture {
             RemovePinned => {
                 let op = self.package_op().await.expect("the package exists");
                 // No node has 1,000 slots, so the job stays pending and keeps the package pinned.
-                let mut spec = spec(&PackageRef { id: app.clone(), op }, fake_main::SUCCEEDS, &[]);
+                let mut spec = spec(&PackageRef::new(app.clone(), op), fake_main::SUCCEEDS, &[]);
                 spec.parallelism = 1000;
                 let job = self.cluster.admit(spec).await;
                 self.cluster.remove(&app).await;

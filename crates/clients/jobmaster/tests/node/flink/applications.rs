@@ -95,9 +95,10 @@ async fn a_cancelled_single_run_leaves_its_last_checkpoint_and_names_it() {
     let (orders, _processes) = start().await;
     let (cluster, mut spec) = (&orders.cluster, orders.run.spec.clone());
     spec.configuration.remove("execution.checkpointing.externalized-checkpoint-retention").unwrap();
-    let job =
-        cluster.admit_with(spec, |request| request.submission.options = orders.run.options.clone()).await;
-    let running = orders.until_job(&job, "a checkpoint", |job| job.snapshots().checkpoint.is_some()).await;
+    let job = cluster
+        .admit_with(spec, |request| request.submission.options = orders.run.options.known.clone())
+        .await;
+    let running = orders.until_job(&job, "a checkpoint", |job| job.snapshots.checkpoint.is_some()).await;
     assert_eq!(running.last_state(), None);
     cluster.cancel(&job).await;
     let (_, _, ended) = cluster.until_ended(&job).await;
@@ -113,7 +114,7 @@ async fn the_outcome_of_a_job_is_recorded_and_its_job_manager_is_shut_down() {
     let flink = processes.flink(&job).await;
     flink.set(&job, "FINISHED");
     orders.until_status(Status::Finished).await;
-    let outcome = orders.cluster.job(&job).await.application().unwrap().outcome;
+    let outcome = orders.cluster.job(&job).await.application().unwrap().outcome.clone();
     assert_eq!(outcome.map(|(state, _)| state), Some(JobState::Finished));
     assert!(flink.memory().is_shut_down);
     until_processes(&processes, &job, &[]).await;
@@ -228,7 +229,7 @@ async fn a_scale_down_stops_busy_task_managers_only_if_restarts_are_unlimited_an
         until_is("the stop of a TaskManager", count, |count| *count == failures).await;
     }
     wait_for_samples().await;
-    assert_eq!(orders.cluster.job(&job).await.problems(), []);
+    assert_eq!(orders.cluster.job(&job).await.problems, []);
     orders.end().await;
 }
 
@@ -264,7 +265,7 @@ async fn incompatible_state_fails_the_upgrade_and_the_old_job_keeps_running() {
         let failure = orders.until("the failure", |record| record.failure.is_some()).await.failure.unwrap();
         assert!(failure.contains("No operator takes the state of \"sum\" (7 B, id ab)"), "{failure}");
         // No savepoint or stop was requested of the old job.
-        assert!(orders.cluster.job(&first).await.snapshots().requests.is_empty());
+        assert!(orders.cluster.job(&first).await.snapshots.requests.is_empty());
 
         // State that the new version is allowed to drop only causes an event.
         *processes.graph.lock() = graph("dropped");

@@ -232,19 +232,19 @@ impl Orders {
 
     /// Returns the path of the savepoint that was last requested.
     pub(crate) async fn until_savepoint(&self, job: &JobId) -> String {
-        let record = self.until_job(job, "the savepoint", |job| job.snapshots().pending().is_none()).await;
-        let request = record.snapshots().requests.pop().unwrap();
+        let mut record = self.until_job(job, "the savepoint", |job| job.snapshots.pending().is_none()).await;
+        let request = record.snapshots.requests.pop().unwrap();
         request.savepoint.unwrap_or_else(|| panic!("the savepoint failed: {:?}", request.error))
     }
 
     pub(crate) async fn request_rescale(&self, job: &JobId, parallelism: u32) {
-        let request = RescaleRequest { operator: None, parallelism, user: None };
+        let request = RescaleRequest { operator: None, parallelism, user: None, extra: Default::default() };
         commit(&*self.cluster.kv, &Scope::jobs(), |view| request_rescale(view, job, &request)).await.unwrap();
     }
 
     pub(crate) async fn until_rescaled(&self, job: &JobId) -> Job {
         self.until_job(job, "the rescale", |job| {
-            job.scaling().request.is_none() && !job.scaling().status.is_rescaling
+            job.scaling.request.is_none() && !job.scaling.status.is_rescaling
         })
         .await
     }

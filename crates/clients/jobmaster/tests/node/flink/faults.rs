@@ -115,8 +115,8 @@ async fn a_restart_without_checkpoints_is_detected_after_flinks_clock_has_steppe
     orders.request_savepoint(&job).await;
     // The job has restarted without a checkpoint, so it has lost its state. The node must *reject* the job: cancel it,
     // and record none of its later savepoints.
-    let rejected = orders.until_job(&job, "its rejection", |job| job.tracking().rejection.is_some()).await;
-    assert_eq!(rejected.snapshots().savepoints, [], "a savepoint of the empty state must not count");
+    let rejected = orders.until_job(&job, "its rejection", |job| job.tracking.rejection.is_some()).await;
+    assert_eq!(rejected.snapshots.savepoints, [], "a savepoint of the empty state must not count");
     orders.end().await;
 }
 
@@ -142,8 +142,8 @@ async fn a_job_that_has_not_restored_its_savepoint_is_cancelled() {
     orders.request(orders.change_to("v2")).await;
     let record = orders.until("the next job", |record| record.job().is_some_and(|job| *job != first)).await;
     let (state, _, without_state) = orders.cluster.until_ended(record.job().unwrap()).await;
-    assert_eq!((state, without_state.snapshots().checkpoint), (JobState::Canceled, None));
-    assert!(without_state.tracking().rejection.is_some());
+    assert_eq!((state, without_state.snapshots.checkpoint), (JobState::Canceled, None));
+    assert!(without_state.tracking.rejection.is_some());
     orders.end().await;
 }
 
@@ -159,7 +159,7 @@ async fn a_rescale_waits_while_flink_omits_a_field_and_then_uses_the_free_slots(
         tokio::time::sleep(Duration::from_secs(4)).await;
         assert_eq!(flink.memory().executions[&job].upper_bound, 2, "{field}");
         flink.memory().omitted_field = None;
-        let decision = orders.until_rescaled(&job).await.scaling().status.decisions.pop().unwrap();
+        let decision = orders.until_rescaled(&job).await.scaling.status.decisions.pop().unwrap();
         assert!(
             decision.is_partial && decision.reason.contains("no more free slots"),
             "{field}: {decision:?}"

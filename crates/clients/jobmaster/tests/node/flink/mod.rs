@@ -193,10 +193,10 @@ async fn a_job_with_jvm_options_and_variables_waits_for_a_node_with_the_cli_whic
         ))
         .await;
     // Only the CLI can apply these settings. The wait reason names the setting that gives a node a CLI.
-    let names_the_key = |why: &String| why.contains("engine.flink.home");
+    let names_the_key = |why: &str| why.contains("engine.flink.home");
     fixture
         .cluster
-        .until_job(&job, "the reason", |job| job.waiting.as_ref().is_some_and(names_the_key))
+        .until_job(&job, "the reason", |job| job.waiting.as_deref().is_some_and(names_the_key))
         .await;
     let with_cli = fixture.node("b").await;
     let exit = fixture.cluster.until_exit(&job).await;

@@ -228,7 +228,7 @@ impl Host {
     pub(crate) async fn warning(&self) -> Option<String> {
         let nodes = records::nodes::live_nodes(&self.cluster.view(Scope::nodes()).await).unwrap();
         let (_, record) = &nodes[0];
-        record.extra.get("isolation_warning").map(|text| text.as_str().unwrap().to_owned())
+        record.isolation_warning.clone()
     }
 }
 

@@ -156,7 +156,8 @@ async fn a_host_without_namespaces_and_landlock_runs_jobs_only_if_the_sandbox_is
     assert!(matches!(&reasons[..], [reason] if has_remedy(&reason.text)), "{reasons:?}");
     let job = host.submit(&program, "echo started").await;
     let is_waiting = |view: &View| {
-        let reason = view.get(&JobKey::new(&job)).unwrap().and_then(|job| job.value.waiting);
+        let reason =
+            view.get(&JobKey::new(&job)).unwrap().and_then(|job| job.waiting.as_deref().map(str::to_owned));
         reason.is_some_and(|reason| reason.contains("node a has no sandbox"))
     };
     host.cluster.until_true("the job waits", Scope::jobs(), is_waiting).await;

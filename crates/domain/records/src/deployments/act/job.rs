@@ -7,7 +7,7 @@ use crate::deployments::decision::{JobDecision, KillReason, Maintenance};
 use crate::deployments::draft::Draft;
 use crate::jobs::{send, store_cancel_request};
 use crate::plan::TxnBuilder;
-use crate::record::{Application, CurrentJob, Goal, Job, JobPhase, NextJob, SnapshotAction};
+use crate::record::{CurrentJob, Goal, Job, JobPhase, NextJob, SnapshotAction};
 use crate::rejection::Rejection;
 use crate::runs::{Admission, admit_run};
 
@@ -135,10 +135,9 @@ impl Draft<'_> {
         let mut record = job.value.clone();
         record.spec.parallelism = parallelism;
         // The owner then removes the TaskManagers that have become empty.
-        record.set_application(job.application().map(|application| {
-            let slots = application.slots_for(job.spec.parallelism).max(parallelism);
-            Application { slots, ..application }
-        }));
+        if let Some(application) = record.application_mut() {
+            application.slots = application.slots_for(job.spec.parallelism).max(parallelism);
+        }
         Ok(rewrite(&current.job, job, &record))
     }
 }

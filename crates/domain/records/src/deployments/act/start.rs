@@ -9,7 +9,7 @@ use crate::keys::JobKey;
 use crate::names::JobId;
 use crate::ownership::{Owned as _, Transferable as _, team_owner};
 use crate::plan::TxnBuilder;
-use crate::record::{Activity, CurrentJob, Hold, Job, JobPhase, RestoreMode, SavedState, Tracking};
+use crate::record::{Activity, CurrentJob, Hold, Job, JobPhase, RestoreMode, SavedState};
 use crate::rejection::Rejection;
 use crate::runs::admit_run;
 
@@ -34,9 +34,10 @@ impl Draft<'_> {
 
     fn promote(&mut self, id: JobId, held: &Stored<Job>, from: SavedState) -> TxnBuilder {
         let mut job = held.value.clone();
-        job.spec.savepoint_path = if let SavedState::At(path) = &from { Some(path.clone()) } else { None };
+        job.spec.savepoint_path =
+            if let SavedState::At { path, .. } = &from { Some(path.clone()) } else { None };
         job.spec.restore_mode = job.spec.savepoint_path.is_some().then_some(RestoreMode::NoClaim);
-        job.set_membership(Some(self.situation().membership(false)));
+        job.membership = Some(self.situation().membership(false));
         job.set_hold(Some(Hold::Due));
         let writes = rewrite(&id, held, &job);
         self.record.next = None;
@@ -65,10 +66,10 @@ impl Draft<'_> {
                 if let Some(team) = self.record.team() {
                     record.set_owner(&team_owner(team));
                 }
-                record.set_membership(membership);
-                record.set_scaling(self.record.next_scaling(&self.situation().desired()?.run));
+                record.membership = membership;
+                *record.scaling = self.record.next_scaling(&self.situation().desired()?.run);
                 // Its owner reads more of the settings for the job of a deployment.
-                record.set_tracking(Tracking { backend: None, ..job.tracking() });
+                record.tracking.backend = None;
                 TxnBuilder::new().if_unchanged(&JobKey::new(&id), &*job).put_job(
                     &id,
                     Some(&job.value),
@@ -91,7 +92,7 @@ impl Draft<'_> {
     /// Makes a job of the desired generation the current one.
     fn make_current(&mut self, id: JobId, from: SavedState) {
         let (generation, now_ms) = (self.record.desired, self.tick.now_ms);
-        if let SavedState::At(path) = &from {
+        if let SavedState::At { path, .. } = &from {
             // The generation is about to forget an adopted job, whose state the next job may need too.
             self.record.grant(path, self.record.directories_for(&from));
         }

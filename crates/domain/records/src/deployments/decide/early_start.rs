@@ -18,7 +18,7 @@ use crate::deployments::situation::Situation;
 use crate::deployments::timers::Moment;
 use crate::jobs::{owned_jobs, why_unplaceable};
 use crate::keys::{FlinkApplicationKey, JobKey};
-use crate::record::{CurrentJob, Goal, Hold, Job, JobRole, NextJob};
+use crate::record::{CurrentJob, Goal, Hold, Job, NextJob};
 use crate::rejection::Rejection;
 use crate::runs::template::run_fields;
 use crate::runs::{Admission, new_job};
@@ -54,19 +54,19 @@ impl Situation<'_> {
     /// Returns the reason to cancel the job that was started early, or `None` if there is no such job or it may stay.
     pub(crate) fn why_cancel_next(&self) -> Result<Option<NextJobEnd>, Rejection> {
         let Some((next, held)) = self.next_job()? else { return Ok(None) };
-        let is_needless_check = held.role() == JobRole::Check && self.record.current.is_none();
+        let is_needless_check = held.kind.is_check() && self.record.current.is_none();
         let is_unwanted =
             !self.wants(&next, &held) || is_needless_check || self.record.missing_state(self.name).is_some();
         Ok(is_unwanted.then_some(NextJobEnd::Unwanted))
     }
 
     fn await_next(&self, next: &NextJob, held: &Job) -> EarlyStart {
-        let application = held.application().unwrap_or_default();
+        let application = held.application().cloned().unwrap_or_default();
         let timeout = self.record.policy.health_timeout;
         let admitted = self.timers.since(next.admitted_at_ms);
         let ready_by = admitted + timeout.millis();
         let is_placed = application.last_number > 0 || held.placed.is_some() || held.attempt > 0;
-        let (within_ms, not_placed) = if held.role() == JobRole::Check {
+        let (within_ms, not_placed) = if held.kind.is_check() {
             (PLACE_CHECK_WITHIN_MS.min(timeout.millis() / 2), NextJobEnd::CheckNotPlaced)
         } else {
             (PLACE_WITHIN_MS, NextJobEnd::NotPlaced)
@@ -166,7 +166,7 @@ impl Situation<'_> {
         }
         let job = new_job(self.view, check)?;
         let fits_idle_nodes = why_unplaceable(live, (&check.job, &job), None, self.tick.now_ms)?.is_none();
-        Ok(fits_idle_nodes && owned_jobs(live)?.iter().any(|(_, other)| other.role().holds_job_back()))
+        Ok(fits_idle_nodes && owned_jobs(live)?.iter().any(|(_, other)| other.kind.holds_job_back()))
     }
 
     /// True while a cancelled next job may still occupy capacity, for at most [`END_WITHIN_MS`].

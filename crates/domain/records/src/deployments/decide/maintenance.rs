@@ -51,7 +51,7 @@ impl Situation<'_> {
         } else {
             return None;
         };
-        let checkpoint_ms = job.snapshots().checkpoint.map(|checkpoint| checkpoint.completed_at);
+        let checkpoint_ms = job.snapshots.checkpoint.as_ref().map(|checkpoint| checkpoint.completed_at);
         let dates = [stall.since, current.activity_since_ms].into_iter().chain(checkpoint_ms);
         let stalled = dates.map(|date_ms| self.timers.since(date_ms)).max()?;
         Some(Task { due: stalled + after.millis(), decision })
@@ -87,13 +87,13 @@ impl Situation<'_> {
         let is_same = |path: &str| directory_name(path) == directory_name(savepoint);
         [&self.record.state, &current.from]
             .iter()
-            .any(|state| matches!(state, SavedState::At(path) if is_same(path)))
+            .any(|state| matches!(state, SavedState::At { path, .. } if is_same(path)))
             || matches!(&self.record.start, Some((_, StartFrom::Savepoint(path))) if is_same(path))
     }
 }
 
 fn restart_loses_state(job: &Job) -> bool {
-    let snapshots = job.snapshots();
+    let snapshots = &job.snapshots;
     [Restart::Cancellation, Restart::Move].iter().any(|restart| continuation(job, *restart).is_lost())
         || (snapshots.latest().is_none() && job.spec.savepoint_path.is_none())
         // The next job would start from the checkpoint, which is older than that savepoint (P9).

@@ -38,7 +38,7 @@ impl Situation<'_> {
         if let Some(record) = self.updated(current, job)? {
             return Ok(JobDecision::Update(Box::new(record)));
         }
-        Ok(match (job.snapshots().pending(), self.intent(current)) {
+        Ok(match (job.snapshots.pending(), self.intent(current)) {
             (Some(request), _) => self.await_request(current, job, request)?,
             (None, Intent::Keep) => self.maintain(current, job),
             (None, _) if current.phase.is_stopping() => self.stop(current, job),
@@ -90,7 +90,7 @@ impl Situation<'_> {
         let is_possible = job
             .application()
             .is_some_and(|application| !application.rescales_by_upgrade && application.graph_slots == 0);
-        let has_run = current.phase.is_healthy() || job.snapshots().latest().is_some();
+        let has_run = current.phase.is_healthy() || job.snapshots.latest().is_some();
         // Flink rescales by a restart from the last checkpoint. A job without one is upgraded through a savepoint.
         let keeps_state = job.forbids(Restart::Move).is_none();
         let user_chose_state = self.record.start.is_some();

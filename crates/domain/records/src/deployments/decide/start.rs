@@ -5,7 +5,7 @@ use crate::deployments::decision::{Adoption, GenerationFailure, StartDecision, W
 use crate::deployments::situation::Situation;
 use crate::deployments::validate::not_adoptable;
 use crate::keys::JobKey;
-use crate::record::{Goal, JobRole, SavedState, StartFrom};
+use crate::record::{Goal, SavedState, StartFrom};
 use crate::rejection::Rejection;
 use crate::runs::Admission;
 
@@ -24,8 +24,8 @@ impl Situation<'_> {
             return Ok(StartDecision::Wait(Wait::Backoff { until: retry_at }));
         }
         Ok(match (self.next_job()?, record.next_state()) {
-            (Some((next, held)), from @ (SavedState::At(_) | SavedState::Empty))
-                if self.wants(&next, &held) && held.role() != JobRole::Check =>
+            (Some((next, held)), from @ (SavedState::At { .. } | SavedState::Empty))
+                if self.wants(&next, &held) && !held.kind.is_check() =>
             {
                 StartDecision::Promote(next.job, Box::new(held), from)
             }

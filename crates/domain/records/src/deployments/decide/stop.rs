@@ -28,11 +28,11 @@ impl Situation<'_> {
     pub(super) fn stop(&self, current: &CurrentJob, job: &Job) -> JobDecision {
         let retry_at = self.timers.retry_at(self.record, true);
         let has_no_state = job.spec.engine.is_process() || !job.is_created();
-        if has_no_state && job.membership().is_some_and(|member| member.adopted) {
+        if has_no_state && job.membership.as_ref().is_some_and(|member| member.adopted) {
             JobDecision::Wait(Wait::Adoption)
         } else if has_no_state {
             JobDecision::Kill(KillReason::NoState)
-        } else if job.snapshots().stopped {
+        } else if job.snapshots.stopped {
             JobDecision::Wait(Wait::JobEnd)
         } else if self.may_cancel(current, job) {
             JobDecision::Cancel
@@ -71,7 +71,7 @@ impl Situation<'_> {
 
     /// True if the job ends without a savepoint: its mode says so or it cannot take one, and no state is lost.
     fn may_cancel(&self, current: &CurrentJob, job: &Job) -> bool {
-        let (record, snapshots) = (self.record, job.snapshots());
+        let (record, snapshots) = (self.record, &job.snapshots);
         let has_failed = current.failed_stops > 0;
         // The next job then does not start from this one's savepoint, so one try is enough.
         let user_chose_state = record.start.as_ref().is_some_and(|(from, _)| *from > current.generation);
@@ -85,11 +85,12 @@ impl Situation<'_> {
         }
         // Only savepoints are portable between Flink's versions.
         let line = record.generation(record.desired).and_then(|generation| generation.flink());
-        let changes_flink = line != job.application().and_then(|application| application.version).as_deref();
+        let changes_flink =
+            line != job.application().and_then(|application| application.version.clone()).as_deref();
         let is_running = current.activity == Activity::Running;
         if record.policy.upgrade_mode == UpgradeMode::LastState
             && !changes_flink
-            && record.needs_savepoint() != Some(record.desired)
+            && record.needs_savepoint != Some(record.desired)
             && snapshots.checkpoint.is_some()
             && !continuation(job, Restart::Move).is_lost()
         {
@@ -104,7 +105,7 @@ impl Situation<'_> {
 
 /// Returns when an application's JobManager has had enough time for a request.
 fn deadline(timers: &Timers, current: &CurrentJob, job: &Job, request: &SnapshotRequest) -> Option<Moment> {
-    let timeout_ms = job.tracking().backend.unwrap_or_default().savepoint_timeout_ms();
+    let timeout_ms = job.tracking.backend.clone().unwrap_or_default().savepoint_timeout_ms();
     let requested = timers.since(request.requested_at);
     match (request.action, request.started) {
         (SnapshotAction::Stop, true) => Some(requested + timeout_ms + STOP_MARGIN_MS),
@@ -116,7 +117,7 @@ fn deadline(timers: &Timers, current: &CurrentJob, job: &Job, request: &Snapshot
 }
 
 fn failed_savepoints(current: &CurrentJob, job: &Job) -> GenerationFailure {
-    let snapshots = job.snapshots();
+    let snapshots = &job.snapshots;
     GenerationFailure::SavepointsFailed {
         job: current.job.clone(),
         has_checkpoint: snapshots.checkpoint.is_some() && !continuation(job, Restart::Cancellation).is_lost(),

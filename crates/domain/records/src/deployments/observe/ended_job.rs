@@ -24,7 +24,8 @@ impl Draft<'_> {
                 .readable(&NewestStateKey(current.job.clone()))?
                 .inspect(|state| job.note_newest_state(state));
         }
-        let (snapshots, phase, is_on_flink) = (job.snapshots(), current.phase, self.record.is_on_flink());
+        let (snapshots, phase, is_on_flink) =
+            (job.snapshots.clone(), current.phase, self.record.is_on_flink());
         self.record_results(&mut current, &snapshots);
         self.observe_scaling(&current, &job);
         self.info(&format!("job {} is {}", current.job, job.state.as_str()));
@@ -38,7 +39,7 @@ impl Draft<'_> {
             self.record.distrust_state(Some(current.generation));
             return Ok(());
         }
-        let is_rejected = job.tracking().rejection.is_some();
+        let is_rejected = job.tracking.rejection.is_some();
         let has_finished = is_on_flink
             && job.state == JobState::Finished
             && !(snapshots.stopped || job.has_unsettled_stop() || is_rejected);
@@ -66,7 +67,7 @@ impl Draft<'_> {
         let id = &current.job;
         match continuation(job, Restart::Successor) {
             Continuation::Snapshot(path) => {
-                path.into_iter().for_each(|path| self.record.state = SavedState::At(path))
+                path.into_iter().for_each(|path| self.record.state = SavedState::at(path))
             }
             Continuation::Lost(_) if has_finished => {
                 self.record.state =
@@ -77,9 +78,9 @@ impl Draft<'_> {
             }
             Continuation::Lost(reason) => self.lose_state(current, format!("job {id} {reason}")),
             Continuation::Origin => {
-                let tracking = job.tracking();
+                let tracking = job.tracking.clone();
                 let is_known =
-                    job.snapshots().confirmed || tracking.is_searched || tracking.rejection.is_some();
+                    job.snapshots.confirmed || tracking.is_searched || tracking.rejection.is_some();
                 // The plugin records an application's state before its job runs, which would have made that known.
                 let was_started = job.is_created() || (!job.is_application() && job.main_starts() > 0);
                 let may_have_run = current.phase.is_healthy() || (was_started && !is_known);
@@ -115,7 +116,9 @@ impl Draft<'_> {
         let cause = job.exit.as_ref().and_then(Exit::missing_snapshot);
         let is_own =
             !current.phase.is_healthy() && self.record.start.is_none() && current.from == self.record.state;
-        let (SavedState::At(path), Some(cause), true) = (&current.from, cause, is_own) else { return None };
+        let (SavedState::At { path, .. }, Some(cause), true) = (&current.from, cause, is_own) else {
+            return None;
+        };
         Some(match cause {
             _ if path != NEWEST_STATE => format!("Flink cannot find {path}"),
             MissingSnapshot::InStateDirectory(cause) => {
@@ -132,7 +135,7 @@ impl Draft<'_> {
         let exit = job.exit.clone().unwrap_or_default();
         let code =
             exit.code.filter(|_| job.spec.engine.is_process()).map(|code| format!(" with exit code {code}"));
-        let reason = match job.tracking().rejection {
+        let reason = match job.tracking.rejection.clone() {
             Some(reason) => format!("job {} {reason}", current.job),
             None => format!(
                 "job {} is {}{}: {}",
@@ -153,7 +156,7 @@ impl Draft<'_> {
         let has_lasted = self.is_past(self.timers.since(current.admitted_at_ms) + MAX_BACKOFF_MS);
         let record = &mut self.record;
         let is_in_a_row = !(current.phase.is_healthy() && has_lasted);
-        record.set_failed_on(if is_in_a_row { FailedOn::after(job) } else { FailedOn::default() });
+        record.failed_on = if is_in_a_row { FailedOn::after(job) } else { FailedOn::default() };
         if record.desired == current.generation {
             record.failures = if is_in_a_row { record.failures.saturating_add(1) } else { 1 };
             record.retry_at_ms = self.tick.now_ms + backoff_ms(record.failures);

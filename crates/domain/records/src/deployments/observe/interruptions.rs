@@ -9,7 +9,7 @@ use crate::deployments::draft::Draft;
 use crate::history::{self, AttemptOutcome};
 use crate::keys::{JobKey, NodeKey, NodeSeenKey};
 use crate::names::JobId;
-use crate::record::{Attempt, Job, JobRole, JobState};
+use crate::record::{Attempt, Job, JobKind, JobState};
 
 /// An older interruption gets no event, whose time would mislead. An earlier release has left those unreported.
 const MAX_AGE_MS: u64 = 600_000;
@@ -32,7 +32,7 @@ impl Interruption {
         let is_earlier = |attempt: &&Attempt| attempt.number < next && !attempt.not_started;
         let with_end = |attempt| Some((attempt, history::end_of(job, attempt)?));
         let (attempt, (at_ms, end)) = job.attempts.iter().rev().filter(is_earlier).find_map(with_end)?;
-        let release = match end.outcome {
+        let release = match *end.outcome {
             AttemptOutcome::Lost => None,
             AttemptOutcome::Stopped => Some(end.text),
             AttemptOutcome::Running
@@ -46,7 +46,7 @@ impl Interruption {
 
     /// Like [`Self::before`], for all attempts. A job on a session cluster outlives its owners, so it has no interruption.
     fn last(job: &Job) -> Option<Self> {
-        if job.role() == JobRole::SessionJob { None } else { Self::before(job, u32::MAX) }
+        if job.kind == JobKind::SessionJob { None } else { Self::before(job, u32::MAX) }
     }
 
     /// The history keeps only the text of a release.
@@ -83,7 +83,7 @@ pub(super) fn why_down(job: &Job) -> Option<String> {
 impl Draft<'_> {
     /// Notes an event for each node that has interrupted processes of the job since the last step.
     pub(super) fn note_interruptions(&mut self, id: &JobId, job: &Job) {
-        let own_name = job.role().process_name();
+        let own_name = job.kind.process_name();
         let mut processes = vec![(own_name.to_owned(), Interruption::last(job))];
         for (number, job) in job.task_manager_jobs(id) {
             let record = self.live.and_then(|live| live.readable(&JobKey { job }).ok()?);
@@ -93,11 +93,14 @@ impl Draft<'_> {
         let mut by_cause: BTreeMap<_, Vec<String>> = BTreeMap::new();
         let mut replaced: BTreeMap<String, Vec<String>> = BTreeMap::new();
         // Such a TaskManager leaves the application's list as soon as it has stopped, which a step may not see.
-        for leaving in job.application().unwrap_or_default().leaving {
+        for leaving in job.application().iter().flat_map(|application| &application.leaving) {
             let process = format!("taskmanager-{}", leaving.replacement);
             if let Entry::Vacant(noted) = earlier.entry(process) {
                 noted.insert(leaving.epoch);
-                replaced.entry(leaving.node).or_default().push(format!("taskmanager-{}", leaving.number));
+                replaced
+                    .entry(leaving.node.clone())
+                    .or_default()
+                    .push(format!("taskmanager-{}", leaving.number));
             }
         }
         for (node, processes) in replaced {

@@ -4,8 +4,10 @@ use super::interruptions::why_down;
 use crate::deployments::draft::Draft;
 use crate::deployments::timers::Moment;
 use crate::deployments::validate::WITHOUT_CHECKPOINTS;
-use crate::jobs::WaitCause;
-use crate::record::{Activity, CurrentJob, FailedOn, GenerationVerdict, Job, JobPhase, JobState, SavedState};
+
+use crate::record::{
+    Activity, CurrentJob, FailedOn, GenerationVerdict, Job, JobPhase, JobState, SavedState, WaitCause,
+};
 
 /// A generation whose first job stays RESTARTING for this long has failed.
 const RESTARTING_TIMEOUT_MS: u64 = 30_000;
@@ -15,10 +17,10 @@ const CONFIRM_AFTER_MS: u64 = 10_000;
 impl Draft<'_> {
     /// Records what the job's record shows.
     pub(crate) fn observe(&mut self, current: &mut CurrentJob, job: &Job) {
-        self.record_results(current, &job.snapshots());
+        self.record_results(current, &job.snapshots);
         self.note_interruptions(&current.job, job);
         self.note_activity(current, job);
-        if let Some(line) = job.application().and_then(|application| application.version) {
+        if let Some(line) = job.application().and_then(|application| application.version.clone()) {
             self.update_generation(current.generation, |generation| generation.flink_line = Some(line));
         }
         match current.phase {
@@ -53,7 +55,7 @@ impl Draft<'_> {
             return;
         }
         (current.activity, current.activity_since_ms) = (activity, self.tick.now_ms);
-        if activity == Activity::Restarting && !job.scaling().status.is_rescaling && !is_rescaling(job) {
+        if activity == Activity::Restarting && !job.scaling.status.is_rescaling && !is_rescaling(job) {
             let cause = why_down(job).map(|cause| format!(": {cause}")).unwrap_or_default();
             self.warn(&format!("job {} is restarting{cause}", current.job));
             // The failure of an earlier upgrade would be taken for the cause.
@@ -76,13 +78,13 @@ impl Draft<'_> {
         let is_counting_time = is_timed(job)
             && current.activity == Activity::Running
             && job.is_verified()
-            && job.tracking().rejection.is_none();
+            && job.tracking.rejection.is_none();
         let healthy_at =
             self.timers.since(current.activity_since_ms) + self.record.policy.healthy_after.millis();
         if is_counting_time {
             self.wake_at(healthy_at);
         }
-        let has_worked = (is_counting_time && self.is_past(healthy_at)) || job.snapshots().latest().is_some();
+        let has_worked = (is_counting_time && self.is_past(healthy_at)) || job.snapshots.latest().is_some();
         if has_worked && !is_rescaling(job) {
             self.mark_healthy(current);
             if is_timed(job) && job.keeps_state() {
@@ -98,7 +100,7 @@ impl Draft<'_> {
         let needed_ms = if is_timed(job) {
             self.record.policy.healthy_after.millis()
         } else {
-            job.snapshots().interval_ms.unwrap_or(0).saturating_mul(2)
+            job.snapshots.interval_ms.unwrap_or(0).saturating_mul(2)
         };
         let deadline = self.restored_by(current, job) + timeout.millis() + needed_ms;
         let restarting_deadline = match current.activity {
@@ -121,7 +123,7 @@ impl Draft<'_> {
         } else {
             "no checkpoint has completed"
         });
-        self.record.set_failed_on(FailedOn::after(job));
+        self.record.failed_on = FailedOn::after(job);
         self.fail(current.generation, &format!("job {} {problem}: {cause}", current.job), self.record.stable);
     }
 
@@ -152,19 +154,19 @@ impl Draft<'_> {
         record.desired = record.desired.max(current.generation);
         record.state = current.from.clone();
         record.failure = None;
-        record.set_failed_on(FailedOn::default());
+        record.failed_on = FailedOn::default();
         record.start.take_if(|(from, _)| *from <= current.generation);
     }
 }
 
 /// True if the job's tasks have state to restore, which after a rescale is the job's own.
 fn has_state(current: &CurrentJob, job: &Job) -> bool {
-    current.from != SavedState::Empty || job.snapshots().checkpoint.is_some()
+    current.from != SavedState::Empty || job.snapshots.checkpoint.is_some()
 }
 
 /// True if the job takes no checkpoints, so that only running for `healthy-after` shows that it works.
 fn is_timed(job: &Job) -> bool {
-    job.spec.engine.is_process() || job.snapshots().interval_ms == Some(0)
+    job.spec.engine.is_process() || job.snapshots.interval_ms == Some(0)
 }
 
 fn is_rescaling(job: &Job) -> bool {

@@ -2,7 +2,7 @@
 
 use crate::deployments::draft::Draft;
 use crate::keys::JobKey;
-use crate::record::{Application, FailedOn, JobRole, JobState, NextJob};
+use crate::record::{Application, FailedOn, JobState, NextJob};
 use crate::rejection::Rejection;
 
 impl Draft<'_> {
@@ -19,13 +19,13 @@ impl Draft<'_> {
         }
         let running = self.record.current.as_ref().filter(|current| !current.phase.is_stopping());
         match (job, running.map(|current| current.generation)) {
-            (Some(job), _) if job.role() == JobRole::Check && job.state == JobState::Finished => {
+            (Some(job), _) if job.kind.is_check() && job.state == JobState::Finished => {
                 self.info(&format!("generation {}: the check has found no obstacle", next.generation));
             }
             (Some(job), Some(running)) if self.situation().wants(&next, &job) => {
                 let cause = job.exit.as_ref().map_or("", |exit| &exit.text);
                 let reason = format!("job {} is {}: {cause}", next.job, job.state.as_str());
-                self.record.set_failed_on(FailedOn::after(&job));
+                self.record.failed_on = FailedOn::after(&job);
                 self.fail(next.generation, reason.trim_end().trim_end_matches(':'), Some(running));
             }
             _ => self.info(&format!("job {} has ended before it started", next.job)),
@@ -36,10 +36,10 @@ impl Draft<'_> {
 
     fn note_graph(&mut self, mut next: NextJob, application: &Application) {
         if application.graph_slots > 0 {
-            self.record.set_graph_slots(Some((next.generation, application.graph_slots)));
+            self.record.graph_slots = Some((next.generation, application.graph_slots));
         }
         if application.needs_savepoint {
-            self.record.set_needs_savepoint(Some(next.generation));
+            self.record.needs_savepoint = Some(next.generation);
         }
         if !next.has_warned {
             for warning in &application.warnings {

@@ -7,8 +7,8 @@ use super::interruptions::{Interruption, why_down};
 use crate::deployments::draft::Draft;
 use crate::deployments::timers::Moment;
 use crate::record::{
-    Activity, Deployment, Goal, Job, JobRole, JobState, Problem, ProblemKind, RecentRestarts,
-    display_wait_reason, root_cause,
+    Activity, Deployment, Goal, Job, JobKind, JobState, Problem, ProblemKind, RecentRestarts, WaitReason,
+    root_cause,
 };
 
 /// How long a generation that has been healthy may be without a running job.
@@ -23,8 +23,8 @@ impl Draft<'_> {
             self.record.health.down_since_ms = None;
             return;
         }
-        let earlier = |kind| before.iter().find(|problem| problem.kind == kind);
-        let mut problems = job.map(Job::problems).unwrap_or_default();
+        let earlier = |kind: ProblemKind| before.iter().find(|problem| problem.kind == kind);
+        let mut problems = job.map(|job| job.problems.clone()).unwrap_or_default();
         // A new job ends a stall only with its first checkpoint.
         if !record.current.as_ref().is_some_and(|current| current.phase.is_healthy()) {
             problems.extend(earlier(ProblemKind::StalledCheckpoints).cloned());
@@ -39,10 +39,10 @@ impl Draft<'_> {
         let has_restarted = self.record.health.recent != stored.health.recent;
         problems.extend(restart_loop.filter(|_| has_restarted || earlier(ProblemKind::Restarts).is_some()));
         problems.extend(self.outage(job, earlier(ProblemKind::NotRunning).is_some()));
-        problems.sort_by_key(|problem| problem.kind);
-        problems.dedup_by_key(|problem| problem.kind);
+        problems.sort_by_key(|problem| *problem.kind);
+        problems.dedup_by_key(|problem| *problem.kind);
         for problem in &mut problems {
-            match earlier(problem.kind) {
+            match earlier(*problem.kind) {
                 Some(known) => problem.since = known.since,
                 None => self.warn(&format!("{}: {}", problem.kind.summary(), problem.cause)),
             }
@@ -67,7 +67,7 @@ impl Draft<'_> {
 
     fn restart_loop(&mut self, job: Option<&Job>) -> Option<Problem> {
         // A job on a session cluster keeps running through the attempts of its owners.
-        let job = job.filter(|job| job.role() != JobRole::SessionJob);
+        let job = job.filter(|job| job.kind != JobKind::SessionJob);
         if let Some((job, id)) = job.zip(self.record.job().cloned()) {
             let counted = self.record.health.counted_attempt.as_ref().filter(|(counted, _)| *counted == id);
             let counted = counted.map_or(0, |(_, number)| *number);
@@ -100,7 +100,8 @@ impl Draft<'_> {
         let activity = self.record.current.as_ref().map(|current| current.activity);
         // The stages of a batch job wait for each other's slots.
         let is_running_batch = job.is_some_and(|job| {
-            job.state == JobState::Running && job.tracking().backend.is_some_and(|backend| backend.is_batch)
+            job.state == JobState::Running
+                && job.tracking.backend.as_ref().is_some_and(|backend| backend.is_batch)
         });
         // Flink calls a new job RUNNING before any TaskManager has registered. That does not end an outage.
         let is_unproven = is_reported
@@ -120,7 +121,9 @@ impl Draft<'_> {
         };
         let waiting = record.waits_for(self.name);
         let failure = || record.failure.as_deref().map(root_cause);
-        let of_job = || job.and_then(why_down).map(|reason| display_wait_reason(root_cause(&reason)));
+        let of_job = || {
+            job.and_then(why_down).map(|reason| WaitReason::from_stored_text(root_cause(&reason)).message())
+        };
         let cause = waiting.or_else(of_job).or_else(|| failure().map(Into::into));
         let cause = cause.unwrap_or_else(|| "its job is starting".to_owned());
         let due = if grace_ms == 0 { Moment::PAST } else { self.timers.since(since_ms) + grace_ms };

@@ -8,7 +8,7 @@ const DECISIONS_IN_DEPLOYMENT: usize = 10;
 impl Draft<'_> {
     /// Copies the rescales of the job, and notes what is new.
     pub(super) fn observe_scaling(&mut self, current: &CurrentJob, job: &Job) {
-        let (mut status, known) = (job.scaling().status, self.record.scaling.status.clone());
+        let (mut status, known) = (job.scaling.status.clone(), self.record.scaling.status.clone());
         let mut decisions = std::mem::replace(&mut status.decisions, known.decisions.clone());
         decisions.retain(|decision| decision.number > known.last_number());
         // A job that fails before it is healthy leaves the parallelism of the one before it.

@@ -221,7 +221,7 @@ impl Fleet {
         now_ms: u64,
         is_allowed: impl Fn(usize) -> bool,
     ) -> Option<usize> {
-        job.failed_on().to_avoid().find_map(|avoided| {
+        job.failed_on.to_avoid().find_map(|avoided| {
             let find = |node: &NodeRef| self.find(&node.node, Some(node.incarnation));
             let avoided: Vec<usize> = avoided.iter().filter_map(find).collect();
             let is_allowed = |node| !avoided.contains(&node) && is_allowed(node);

@@ -30,11 +30,11 @@ pub(super) struct Members {
 impl Gang {
     pub(crate) fn of(job: &Job) -> Option<Self> {
         let application = job.application().filter(|it| it.last_number == 0)?;
-        let shape = Shape { demand: application.task_manager, ..Shape::of(job) };
+        let shape = Shape { demand: *application.task_manager, ..Shape::of(job) };
         Some(Self {
             shape,
-            count: application.task_managers_for(job.spec.parallelism),
-            version: application.version,
+            count: job.wanted_task_managers(application),
+            version: application.version.clone(),
         })
     }
 
@@ -74,7 +74,7 @@ impl Members {
         now_ms: u64,
         seal: impl Fn(&JobId, &Job, &NodeRef) -> Result<TxnBuilder, Rejection>,
     ) -> Result<Step, Rejection> {
-        let mut application = found.application().unwrap_or_default();
+        let mut application = found.application().cloned().unwrap_or_default();
         application.version = Some(self.version.clone());
         let mut writes = TxnBuilder::new();
         for node in self.nodes.iter().take(task_managers_per_transaction(found)).map(|node| &fleet[*node].id)
@@ -83,13 +83,17 @@ impl Members {
             application.task_managers.push(application.last_number);
             let (member, mut job) =
                 new_task_manager((id, found), &application, application.last_number, now_ms)?;
-            job.placed =
-                Some(Placed { node: node.node.clone(), incarnation: node.incarnation, at_ms: now_ms });
+            job.placed = Some(Placed {
+                node: node.node.clone(),
+                incarnation: node.incarnation,
+                at_ms: now_ms,
+                extra: Default::default(),
+            });
             writes = writes.if_created_at(&NodeKey::new(&node.node), node.incarnation);
             writes = writes.and(create_task_manager(&member, &job)).and(seal(&member, &job, node)?);
         }
         let mut changed = found.clone();
-        changed.value.set_application(Some(application));
+        changed.value.update_application(application);
         let step = place_step(id, &changed, node, now_ms);
         Ok(Step { writes: step.writes.and(writes), ..step })
     }

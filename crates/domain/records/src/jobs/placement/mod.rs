@@ -29,7 +29,6 @@ mod reservation;
 mod scheduler;
 mod trial;
 
-pub(crate) use explain::is_queued;
 pub(crate) use fleet::Fleet;
 pub(crate) use node::{LiveNode, Shape};
 pub use scheduler::{CLAIM_WITHIN, Planned, Round, STATUS_DELAY, STEP_IN_AFTER, Scheduled, Scheduler};

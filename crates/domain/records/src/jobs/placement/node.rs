@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::names::JobId;
 use crate::rank::rank;
-use crate::record::{Capabilities, Fault, Job, JobRole, Node, NodeRef, Resources, Runtime};
+use crate::record::{Capabilities, Fault, Job, JobKind, Node, NodeRef, Resources, Runtime};
 
 /// Everything that decides on which nodes a job can run.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -20,10 +20,10 @@ pub(crate) struct Shape {
 
 impl Shape {
     pub(crate) fn of(job: &Job) -> Self {
-        let needs_flink = job.role() == JobRole::SessionJob;
+        let needs_flink = job.kind == JobKind::SessionJob;
         Self {
             demand: job.demand(),
-            labels: job.options().require,
+            labels: job.options.require.clone(),
             capabilities: job.requirements(),
             needs_flink,
             runtime: job.runtime(),
@@ -55,14 +55,14 @@ pub(crate) struct Holding {
 
 impl Holding {
     pub(crate) fn of(job: &Job, since_ms: u64) -> Self {
-        let planned = || job.options().time_limit.map(|limit| since_ms.saturating_add(limit.millis()));
-        let (until_ms, application) = (job.deadline_ms().or_else(planned), Self::application_of(job));
-        let is_standby = matches!(job.role(), JobRole::Standby(_));
+        let planned = || job.options.time_limit.map(|limit| since_ms.saturating_add(limit.millis()));
+        let (until_ms, application) = (job.deadline_ms.or_else(planned), Self::application_of(job));
+        let is_standby = job.kind.is_standby();
         Self { demand: job.demand(), since_ms, until_ms, application, is_standby }
     }
 
     pub(crate) fn application_of(job: &Job) -> Option<u64> {
-        if job.role() != JobRole::TaskManager {
+        if !job.kind.is_task_manager() {
             return None;
         }
         job.task_manager().map(|own| rank(own.application.as_str(), ""))
@@ -99,13 +99,13 @@ impl LiveNode {
         Self {
             id,
             capacity: node.capacity(),
-            job_memory_bytes: node.offer().job_memory_bytes,
-            labels: node.labels(),
-            capabilities: node.capabilities(),
+            job_memory_bytes: node.offer.job_memory_bytes,
+            labels: node.labels.clone(),
+            capabilities: node.capabilities.clone(),
             has_flink: node.flink.is_some(),
-            flink_line: node.flink_line().map(Into::into),
+            flink_line: node.flink_line.clone(),
             is_closed,
-            disk_problem: node.disk_problem().map(Into::into),
+            disk_problem: node.disk_problem.clone(),
             failed_tests: node.failed_tests(false),
             started_at_ms: node.started_at_ms,
             ..Self::default()

@@ -11,7 +11,7 @@ use super::queue::{Cause, LineKey, Partner, Queue};
 use super::reservation::{Reservation, long_running_before};
 use crate::names::JobId;
 use crate::quotas;
-use crate::record::{Caps, Job, JobRole, Resources, TaskManager};
+use crate::record::{Caps, Job, JobKind, Resources, TaskManager};
 
 /// The caps of each quota, and what each user's placed and running jobs are charged.
 #[derive(Debug, Default)]
@@ -26,8 +26,8 @@ pub(super) struct Accounts {
 impl Accounts {
     /// Returns the sum in which a job's charge is counted.
     pub(crate) fn sum_for(&mut self, job: &Job) -> &mut Resources {
-        let sums = match job.role() {
-            JobRole::Standby(_) => &mut self.standbys,
+        let sums = match &job.kind {
+            JobKind::Standby(_) => &mut self.standbys,
             _ => &mut self.charged,
         };
         sums.entry(quotas::user_of(job).to_owned()).or_default()

@@ -10,7 +10,7 @@ use kv_types::Revision;
 use super::gang::Gang;
 use super::node::Shape;
 use crate::names::JobId;
-use crate::record::{Caps, Job, JobRole};
+use crate::record::{Caps, Job, JobKind, WaitReason};
 
 /// A job's position in the queue: its priority, its create revision and its id.
 pub(super) type Position = (Reverse<u32>, Revision, JobId);
@@ -44,8 +44,8 @@ pub(super) enum Partner {
 
 impl Partner {
     pub(crate) fn of(id: &JobId, job: &Job) -> Option<Self> {
-        match job.role() {
-            JobRole::Standby(application) => Some(Self::Leader(application)),
+        match &job.kind {
+            JobKind::Standby(standby) => Some(Self::Leader(standby.application.clone())),
             _ => job.standby_job(id).map(Self::Standby),
         }
     }
@@ -81,7 +81,7 @@ pub(super) struct Line {
     /// The jobs whose records may lack the line's reason.
     pub unexplained: BTreeSet<Position>,
     /// The cause that the records are to show, and its text.
-    pub reason: Option<(Cause, String)>,
+    pub reason: Option<(Cause, WaitReason)>,
     /// Since when every round has found another cause.
     differs_since_ms: Option<u64>,
     /// When the last [`BURST_JOBS`] new jobs arrived, oldest first.
@@ -112,7 +112,12 @@ impl Line {
 
     /// Notes the cause that a round has found. Returns the time at which it will replace the line's reason, if that is
     /// pending.
-    pub(crate) fn note(&mut self, cause: Cause, now_ms: u64, text: impl FnOnce() -> String) -> Option<u64> {
+    pub(crate) fn note(
+        &mut self,
+        cause: Cause,
+        now_ms: u64,
+        reason: impl FnOnce() -> WaitReason,
+    ) -> Option<u64> {
         match &self.reason {
             Some((known, _)) if *known == cause => {}
             Some(_) => {
@@ -121,10 +126,10 @@ impl Line {
                 if now_ms < due {
                     return Some(due);
                 }
-                self.reason = Some((cause, text()));
+                self.reason = Some((cause, reason()));
                 self.unexplained.clone_from(&self.jobs);
             }
-            None => self.reason = Some((cause, text())),
+            None => self.reason = Some((cause, reason())),
         }
         self.differs_since_ms = None;
         None

@@ -13,14 +13,14 @@ use crate::jobs::task_manager::{MAX_TASK_MANAGERS, new_task_manager};
 use crate::keys::{JobKey, JobOwnerKey, QuotaKey};
 use crate::names::JobId;
 use crate::quotas;
-use crate::record::{Caps, Job, TaskManager};
+use crate::record::{Caps, Job, TaskManager, WaitReason};
 use crate::rejection::Rejection;
 use crate::view::View;
 
 /// Why a job would have to wait.
 pub(crate) struct Unplaceable {
     /// The wait reason that it would get.
-    pub text: String,
+    pub reason: WaitReason,
     /// True if a part of the cause is that nodes lack its capabilities, such as its line of Flink.
     pub involves_capabilities: bool,
 }
@@ -34,22 +34,21 @@ pub(crate) fn why_unplaceable(
     replaced: Option<&JobId>,
     now_ms: u64,
 ) -> Result<Option<Unplaceable>, Rejection> {
-    let count =
-        job.application().map_or(0, |application| application.task_managers_for(job.spec.parallelism));
+    let count = job.application().map_or(0, |application| job.wanted_task_managers(application));
     if count > MAX_TASK_MANAGERS {
         let text =
             format!("the application needs {count} TaskManagers, and the limit is {MAX_TASK_MANAGERS}");
-        return Ok(Some(Unplaceable { text, involves_capabilities: false }));
+        return Ok(Some(Unplaceable { reason: WaitReason::other(text), involves_capabilities: false }));
     }
     let mut others = if replaced.is_some() { owned_jobs(view)? } else { Vec::new() };
     others.retain(|(key, other)| {
-        let whole = other.task_manager().map_or_else(|| key.job.clone(), |member| member.application);
+        let whole = other.task_manager().map_or_else(|| key.job.clone(), |member| member.application.clone());
         Some(&whole) != replaced
     });
     let (mut fleet, accounts, line) = beside(view, &others, job)?;
     let cause = Pass::new(&mut fleet, &accounts, now_ms).assign(&line, id, &|| Some(job)).err();
     Ok(cause.map(|cause| Unplaceable {
-        text: describe(&fleet, &line, cause),
+        reason: describe(&fleet, &line, cause),
         involves_capabilities: involves_capabilities(&fleet, &line, cause),
     }))
 }
@@ -61,8 +60,8 @@ pub(crate) fn task_manager_capacity(
     (id, job): (&JobId, &Job),
     wanted: u64,
     now_ms: u64,
-) -> Result<(u64, Option<String>), Rejection> {
-    let (application, placed) = (job.application().unwrap_or_default(), owned_jobs(view)?);
+) -> Result<(u64, Option<WaitReason>), Rejection> {
+    let (application, placed) = (job.application().cloned().unwrap_or_default(), owned_jobs(view)?);
     let is_own = |other: &Job| {
         other
             .task_manager()
@@ -101,7 +100,7 @@ fn beside(
     let fleet = Fleet::of(view, others.iter().map(|(key, other)| (&key.job, &other.value)))?;
     let (user, mut accounts) = (quotas::user_of(job).to_owned(), Accounts::default());
     if let Some((QuotaKey { user: name }, quota)) = quotas::of_user(view, &user) {
-        accounts.caps.insert(name, quota.caps);
+        accounts.caps.insert(name, *quota.caps);
     }
     for (_, other) in others {
         let charged = accounts.sum_for(other);

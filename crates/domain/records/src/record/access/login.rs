@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::record::{TimeLimit, UserRole};
+use crate::stored::Extensible;
 
 /// The OpenID Connect provider that people sign in with.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -108,7 +109,7 @@ impl Default for RuleSettings {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoginProvider {
     /// What an admin has set.
-    pub settings: ProviderSettings,
+    pub settings: Extensible<ProviderSettings>,
     /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,
@@ -120,7 +121,7 @@ impl Record for LoginProvider {}
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoginRule {
     /// What an admin has set.
-    pub settings: RuleSettings,
+    pub settings: Extensible<RuleSettings>,
     /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,

@@ -4,6 +4,7 @@ use kv_client::{Extra, Record};
 use serde::{Deserialize, Serialize};
 
 use crate::record::{Cpus, Memory, Resources};
+use crate::stored::Extensible;
 
 /// The caps on one user's runs. An absent one does not apply.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
@@ -50,7 +51,7 @@ impl Caps {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Quota {
     /// What an admin has set.
-    pub caps: Caps,
+    pub caps: Extensible<Caps>,
     /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use kv_client::{Extra, Record};
 use serde::{Deserialize, Serialize};
 
-use crate::record::fields::fields;
-use crate::record::{Job, JobRole, RunOptions};
+use crate::record::owned::{Ownership, impl_owned};
+use crate::record::{Job, JobKind, RunOptions};
+use crate::stored::UnknownFields;
 
 /// A value that is encrypted under one of the dispatchers' keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,6 +16,9 @@ pub struct Encrypted {
     pub key_id: String,
     /// The nonce and the encrypted value, in Base64.
     pub ciphertext: String,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub extra: UnknownFields,
 }
 
 /// `/run-secret/<name>`: a value that runs refer to by name.
@@ -27,12 +31,16 @@ pub struct Secret {
     pub allowed: BTreeSet<String>,
     /// When the value was last put.
     pub updated_at_ms: u64,
-    /// The creator, and fields of newer releases.
+    /// The creator and the team.
+    #[serde(flatten)]
+    pub ownership: Ownership,
+    /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,
 }
 
-fields!(Secret with Creator {});
+impl Record for Secret {}
+impl_owned!(Secret);
 
 /// `/job-secrets/grant/<job>`: what a job was admitted with. Its node can change the job's record, but not this one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,7 +90,7 @@ impl RunOptions {
 impl Job {
     /// Returns the names of the secrets that the job refers to.
     pub fn secret_names(&self) -> BTreeSet<String> {
-        let mut names = self.options().secret_names(&self.spec.configuration);
+        let mut names = self.options.secret_names(&self.spec.configuration);
         names.extend(self.application_credential());
         names
     }
@@ -95,8 +103,7 @@ impl Job {
             let key = variable.map_or(key.as_str(), |(_, name)| name);
             Some((key.to_owned(), secret_reference(value)?.to_owned()))
         });
-        let options = self.options();
-        settings.chain(options.secret_env).chain(options.secret_files).collect()
+        settings.chain(self.options.secret_env.clone()).chain(self.options.secret_files.clone()).collect()
     }
 
     /// True if the job gets a secret, so that its output and Flink's responses must be masked.
@@ -106,6 +113,6 @@ impl Job {
 
     /// True if a Flink cluster has the job, so that its owner only monitors it.
     pub(crate) fn is_on_flink(&self) -> bool {
-        self.role() == JobRole::SessionJob && self.is_created()
+        self.kind == JobKind::SessionJob && self.is_created()
     }
 }

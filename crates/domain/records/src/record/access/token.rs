@@ -3,12 +3,12 @@
 use std::fmt;
 use std::str::FromStr;
 
-use kv_client::Extra;
+use kv_client::{Extra, Record};
 use serde::{Deserialize, Serialize};
 
 use crate::record::Attested;
-use crate::record::fields::fields;
 use crate::rejection::Rejection;
+use crate::stored::is_default;
 
 /// What a user of the REST API may do. Each role includes the ones before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, utoipa::ToSchema)]
@@ -65,19 +65,21 @@ pub struct Token {
     /// When it expires. Unlike other times in records, dispatchers compare it with their wall clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at_ms: Option<u64>,
+    /// True if a login has created it. `created_by` is then the issuer that vouched for the user.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_session: bool,
+    /// What the rights of a session are derived from. A session without it has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub attested: Option<Attested>,
+    /// The id of the token with which the user has logged in to the console. The session has that token's rights.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token_id: Option<String>,
     /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,
 }
 
-fields!(Token {
-    /// True if a login has created it. `created_by` is then the issuer that vouched for the user.
-    "is_session": bool => pub is_session, pub(crate) set_session;
-    /// What the rights of a session are derived from. A session without it has none.
-    "attested": Option<Attested> => pub attested, pub(crate) set_attested;
-    /// The id of the token with which the user has logged in to the console. The session has that token's rights.
-    "token_id": Option<String> => pub token_id, pub(crate) set_token_id;
-});
+impl Record for Token {}
 
 impl Token {
     /// Returns true if the token has expired at `now_ms`.

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use kv_client::{Extra, Record};
 use serde::{Deserialize, Serialize};
 
+use crate::stored::UnknownFields;
+
 /// The holders of a user's name. Objects and memberships belong to the name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -51,4 +53,7 @@ pub struct Attested {
     pub audience: String,
     /// The claim with a person's name, or the claims that a pipeline's rule has required.
     pub claims: BTreeMap<String, String>,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub extra: UnknownFields,
 }

@@ -9,7 +9,7 @@ mod stored;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kv_client::Extra;
+use kv_client::{Extra, Record};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -17,10 +17,10 @@ use self::phase::{CurrentJob, DeploymentEvent, Goal, NextJob, SavedState};
 use self::policy::{DeploymentPolicy, UpgradeMode};
 use self::problem::HealthState;
 use self::scaling::DeploymentScaling;
-use self::stored::StoredDeployment;
-use super::fields::fields;
 use crate::names::{JobId, PackageId};
+use crate::record::owned::{Ownership, impl_owned};
 use crate::record::{PinnedRuns, RunTemplate, StatePolicy, TimeLimit, keep_last};
+use crate::stored::{UnknownFields, is_default};
 
 /// Why a deployment cannot trust its record after a restore.
 pub(crate) const RESTORED: &str =
@@ -111,23 +111,28 @@ pub struct DeploymentSavepoint {
 }
 
 /// By `steady_ms`, every job up to the sequence number `through` had ended, except `live`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct JobEnds {
     pub through: u32,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub live: Option<u32>,
     pub steady_ms: u64,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub extra: UnknownFields,
 }
 
 /// A job that is kept running. [`crate::deployments`] describes its life cycle.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(from = "StoredDeployment", into = "StoredDeployment")]
+// `stored` implements the traits on top of the derived functions.
+#[serde(remote = "Self")]
 pub struct Deployment {
     /// 16 random hexadecimal digits, with which the ids of its jobs end.
     pub(crate) uid: String,
     /// Its settings.
     pub policy: DeploymentPolicy,
     /// The settings before this generation, which return if it fails.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) replaced_policy: Option<(u32, DeploymentPolicy)>,
     /// The recent generations, oldest first. It always has the desired, the stable and the current one.
     pub generations: Vec<Generation>,
@@ -141,14 +146,17 @@ pub struct Deployment {
     pub(crate) start: Option<(u32, StartFrom)>,
     /// The state that the last job left, or that the current one started from.
     pub(crate) state: SavedState,
+    #[serde(flatten)]
     pub(crate) goal: Goal,
     /// The generation whose job has reached the end of its input.
     pub(crate) finished: Option<u32>,
     /// The number of its jobs so far.
     pub(crate) sequence: u32,
     pub(crate) current: Option<CurrentJob>,
+    #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) next: Option<NextJob>,
     /// The last generation that had a next job, or 0. Only one that was never placed is followed by a check.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) last_early_start: u32,
     /// The last jobs whose end Flink has not confirmed.
     pub(crate) unconfirmed: Vec<JobId>,
@@ -161,43 +169,62 @@ pub struct Deployment {
     /// The last failure since the last change or the last healthy job.
     pub failure: Option<String>,
     /// Why its last periodic savepoint has failed.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) savepoint_failure: Option<String>,
     /// What keeps the desired generation from starting.
     pub(crate) obstacle: Option<String>,
     /// Since when something has, or 0.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) obstacle_since_ms: u64,
     /// When the store was last restored from a snapshot.
     pub(crate) restored_at_ms: u64,
+    #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) health: HealthState,
+    #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) scaling: DeploymentScaling,
     /// Its recent events, oldest first.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub events: Vec<DeploymentEvent>,
-    /// The creator, and fields of newer writers.
+    /// The creator and the team.
+    #[serde(flatten)]
+    pub ownership: Ownership,
+    /// For each path that a job may yet start from, the directories that such a job may read.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) state_grants: BTreeMap<String, BTreeSet<String>>,
+    /// True if a deleted deployment of the same name has left files, so that this one has another directory.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) has_separate_state: bool,
+    /// The settings that were withdrawn when this generation failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) withdrawn_policy: Option<(u32, DeploymentPolicy)>,
+    /// A generation, and the slots that its graph needed while its job was held back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) graph_slots: Option<(u32, u32)>,
+    /// A generation that could not read its predecessor's checkpoints while its job was held back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) needs_savepoint: Option<u32>,
+    /// The private packages that it may use beyond its owner's rights. `None` in a record of 0.3.0 that is not migrated yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) kept_packages: Option<BTreeSet<super::PackageRef>>,
+    /// For each date from which a timeout counts, the steady time at which it was first seen.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) timers: BTreeMap<u64, u64>,
+    /// When its jobs had ended, in steady time and oldest first.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) job_ends: Vec<JobEnds>,
+    /// The nodes on which its jobs have failed since one was last healthy.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) failed_on: super::FailedOn,
+    /// A value of `restored_at_ms`, and the store's revision when that restore was recorded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) restored_at_revision: Option<(u64, i64)>,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
     pub extra: Extra,
 }
 
-fields!(Deployment with Creator {
-    /// For each path that a job may yet start from, the directories that such a job may read.
-    "state_grants": BTreeMap<String, BTreeSet<String>> => pub(crate) state_grants, pub(crate) set_state_grants;
-    /// True if a deleted deployment of the same name has left files, so that this one has another directory.
-    "has_separate_state": bool => pub(crate) has_separate_state, pub(crate) set_separate_state;
-    /// The settings that were withdrawn when this generation failed.
-    "withdrawn_policy": Option<(u32, DeploymentPolicy)> => pub(crate) withdrawn_policy, pub(crate) set_withdrawn_policy;
-    /// A generation, and the slots that its graph needed while its job was held back.
-    "graph_slots": Option<(u32, u32)> => pub(crate) graph_slots, pub(crate) set_graph_slots;
-    /// A generation that could not read its predecessor's checkpoints while its job was held back.
-    "needs_savepoint": Option<u32> => pub(crate) needs_savepoint, pub(crate) set_needs_savepoint;
-    /// The private packages that it may use beyond its owner's rights. `None` in a record of 0.3.0 that is not migrated yet.
-    "kept_packages": Option<BTreeSet<super::PackageRef>> => pub(crate) kept_packages, pub(crate) set_kept_packages;
-    /// For each date from which a timeout counts, the steady time at which it was first seen.
-    "timers": BTreeMap<u64, u64> => pub(crate) timers, pub(crate) set_timers;
-    /// When its jobs had ended, in steady time and oldest first.
-    "job_ends": Vec<JobEnds> => pub(crate) job_ends, pub(crate) set_job_ends;
-    /// The nodes on which its jobs have failed since one was last healthy.
-    "failed_on": super::FailedOn => pub(crate) failed_on, pub(crate) set_failed_on;
-    /// A value of `restored_at_ms`, and the store's revision when that restore was recorded.
-    "restored_at_revision": Option<(u64, i64)> => pub(crate) restored_at_revision, pub(crate) set_restored_at_revision;
-});
+impl Record for Deployment {}
+impl_owned!(Deployment);
 
 impl Deployment {
     /// Returns a generation, if the deployment still has it.
@@ -227,7 +254,7 @@ impl Deployment {
 
     /// Returns the name of its directory below `deployments/` in the state directory: `NAME`, or `NAME@UID`.
     pub fn state_name(&self, name: &str) -> String {
-        if self.has_separate_state() { format!("{name}@{}", self.uid) } else { name.to_owned() }
+        if self.has_separate_state { format!("{name}@{}", self.uid) } else { name.to_owned() }
     }
 
     /// Returns the name of the deployment that a [`Self::state_name`] is from.

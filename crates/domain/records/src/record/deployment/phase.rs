@@ -4,10 +4,13 @@ use kv_client::Extra;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::stored::{StoredActivity, StoredGoal, StoredPhase, StoredState};
 use crate::names::JobId;
+use crate::stored::UnknownFields;
 
 /// What the user wants of a deployment.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredGoal", into = "StoredGoal")]
 pub(crate) enum Goal {
     /// A job of the desired generation runs.
     Run,
@@ -26,7 +29,8 @@ impl Goal {
 }
 
 /// The phase of a deployment's job. [`crate::deployments`] shows the transitions.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredPhase", into = "StoredPhase")]
 pub(crate) enum Phase {
     /// It is admitted or rescaled, and has yet to prove that its generation works.
     Starting,
@@ -67,7 +71,8 @@ impl Phase {
 }
 
 /// How a live job is doing.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredActivity", into = "StoredActivity")]
 pub(crate) enum Activity {
     Waiting,
     /// Its tasks are loading their state.
@@ -77,23 +82,35 @@ pub(crate) enum Activity {
 }
 
 /// The state that a job starts from.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredState", into = "StoredState")]
 pub(crate) enum SavedState {
     Empty,
     /// The savepoint or checkpoint with this path.
-    At(String),
+    At {
+        path: String,
+        extra: UnknownFields,
+    },
     /// There is state, but it cannot be restored, for this reason.
     Missing(String),
 }
 
+impl SavedState {
+    pub(crate) fn at(path: String) -> Self {
+        Self::At { path, extra: UnknownFields::NONE }
+    }
+}
+
 /// A deployment's job, from its admission until the deployment has recorded its end.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CurrentJob {
     pub job: JobId,
     pub generation: u32,
+    #[serde(flatten)]
     pub phase: Phase,
     pub from: SavedState,
     pub admitted_at_ms: u64,
+    #[serde(flatten)]
     pub activity: Activity,
     pub activity_since_ms: u64,
     /// The stops with a savepoint that have failed in a row.
@@ -101,6 +118,7 @@ pub(crate) struct CurrentJob {
     /// The number of the job's last request whose result the deployment has recorded.
     pub last_result: u32,
     /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
     pub extra: Extra,
 }
 

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::scaling::Autoscale;
-use crate::record::fields::is_default;
 use crate::record::{SavepointFormat, TimeLimit};
+use crate::stored::is_default;
 
 const DEFAULT_RESTORE_TIMEOUT_MS: u64 = 3_600_000;
 

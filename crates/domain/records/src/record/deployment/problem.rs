@@ -9,6 +9,7 @@ use utoipa::ToSchema;
 
 use super::restarts::RecentRestarts;
 use crate::names::JobId;
+use crate::stored::OpenEnum;
 
 /// The longest cause that a record keeps.
 const MAX_CAUSE_CHARS: usize = 400;
@@ -63,7 +64,8 @@ impl ProblemKind {
 #[serde(rename_all = "kebab-case")]
 pub struct Problem {
     /// What is wrong.
-    pub kind: ProblemKind,
+    #[schema(value_type = ProblemKind)]
+    pub kind: OpenEnum<ProblemKind>,
     /// When it began, in milliseconds since the Unix epoch.
     pub since: u64,
     /// The root cause, in one line.
@@ -79,7 +81,7 @@ impl Problem {
     pub fn new(kind: ProblemKind, since: u64, cause: &str) -> Self {
         let line = cause.trim().lines().next().unwrap_or_default().chars().take(MAX_CAUSE_CHARS);
         let cause = line.map(|letter| if letter.is_control() { ' ' } else { letter }).collect();
-        Self { kind, since, cause, extra: Extra::new() }
+        Self { kind: kind.into(), since, cause, extra: Extra::new() }
     }
 
     /// Describes it in one line: what is wrong, for how long, and why.

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::record::TimeLimit;
-use crate::record::fields::is_default;
 use crate::record::runs::quantity::Utilization;
+use crate::stored::{UnknownFields, is_default};
 
 /// What the autoscaler does with its result.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -149,10 +149,13 @@ pub struct RescaleRequest {
     pub parallelism: u32,
     /// The user who asks.
     pub user: Option<String>,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub extra: UnknownFields,
 }
 
 /// An operator's throughput before it last grew, against which the growth is judged.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Baseline {
     /// Its parallelism at that time.
@@ -172,6 +175,9 @@ pub struct Baseline {
     /// True if a shrink had to be undone, which shows that the operator's busy time understates its load.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_hidden_load: bool,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub extra: UnknownFields,
 }
 
 /// The state of a job's rescales, which [`crate::scaling`] describes.

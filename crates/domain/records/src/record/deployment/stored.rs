@@ -1,115 +1,182 @@
-//! Converts a deployment to and from its stored form.
+//! Converts the parts of a deployment whose stored shape is that of the first release with deployments.
 //!
-//! The stored form is that of the first release with deployments: it has the goal and the phase as flags, and the fields
-//! that were added since at its top level.
+//! That shape has the goal and the phase as flags, and some fields of nested values at its top level. A new field needs
+//! nothing here.
 
 use std::collections::BTreeMap;
+use std::mem;
 
 use kv_client::Extra;
-use serde::{Deserialize, Serialize};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::phase::{Activity, CurrentJob, DeploymentEvent, Goal, NextJob, Phase, SavedState};
-use super::policy::{DeploymentPolicy, LaterSettings};
-use super::problem::HealthState;
-use super::scaling::DeploymentScaling;
-use super::{Deployment, DeploymentSavepoint, Generation, RESTORED, StartFrom};
-use crate::names::JobId;
-use crate::record::fields::is_default;
+use super::phase::{Activity, Goal, Phase, SavedState};
+use super::policy::LaterSettings;
+use super::{Deployment, Generation, RESTORED};
+use crate::stored::{UnknownFields, is_default};
 
+/// The fields at the top level of the record that belong to nested values.
 #[derive(Serialize, Deserialize)]
-pub(super) struct StoredDeployment {
-    uid: String,
-    policy: DeploymentPolicy,
-    generations: Vec<Generation>,
-    desired: u32,
-    stable: Option<u32>,
-    initial_savepoint: Option<String>,
-    start: Option<(u32, StartFrom)>,
-    state: StoredState,
-    suspended: bool,
-    /// True for a deletion by force.
-    deleting: Option<bool>,
-    finished: Option<u32>,
-    sequence: u32,
-    current: Option<StoredJob>,
-    unconfirmed: Vec<JobId>,
-    savepoints: Vec<DeploymentSavepoint>,
-    failures: u32,
-    retry_at_ms: u64,
-    failure: Option<String>,
-    obstacle: Option<String>,
-    restored_at_ms: u64,
+struct Displaced {
+    /// True in the phase `Confirming`.
     maybe_stale: bool,
-    #[serde(flatten)]
-    later_settings: LaterSettings,
-    #[serde(default, skip_serializing_if = "is_default")]
-    scaling: DeploymentScaling,
-    #[serde(default, skip_serializing_if = "is_default")]
-    next: Option<NextJob>,
-    #[serde(default, skip_serializing_if = "is_default")]
-    last_early_start: u32,
-    #[serde(default, skip_serializing_if = "is_default")]
-    replaced_policy: Option<(u32, DeploymentPolicy)>,
     /// By the number of the generation.
     #[serde(default, skip_serializing_if = "is_default")]
     flink_lines: BTreeMap<String, String>,
-    #[serde(default, skip_serializing_if = "is_default")]
-    savepoint_failure: Option<String>,
-    #[serde(default, skip_serializing_if = "is_default")]
-    obstacle_since_ms: u64,
-    #[serde(default, skip_serializing_if = "is_default")]
-    health: HealthState,
-    #[serde(default, skip_serializing_if = "is_default")]
-    events: Vec<DeploymentEvent>,
     #[serde(flatten)]
-    extra: Extra,
+    later_settings: LaterSettings,
+    /// When reading, the fields that remain for the deployment's `extra`.
+    #[serde(flatten)]
+    rest: Extra,
+}
+
+// `Deployment::serialize` and `Deployment::deserialize` below are the inherent functions that `#[serde(remote = "Self")]`
+// derives.
+#[derive(Serialize)]
+struct StoredDeployment<'a> {
+    #[serde(flatten, serialize_with = "Deployment::serialize")]
+    record: &'a Deployment,
+    #[serde(flatten)]
+    displaced: Displaced,
+}
+
+impl Serialize for Deployment {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let line =
+            |generation: &Generation| Some((generation.number.to_string(), generation.flink_line.clone()?));
+        let displaced = Displaced {
+            maybe_stale: self.current.as_ref().is_some_and(|current| current.phase.is_confirming()),
+            flink_lines: self.generations.iter().filter_map(line).collect(),
+            later_settings: LaterSettings::of(self.policy.clone()),
+            rest: Extra::new(),
+        };
+        StoredDeployment { record: self, displaced }.serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Deployment {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let mut record = Deployment::deserialize(deserializer)?;
+        let Displaced { maybe_stale, mut flink_lines, later_settings, rest } =
+            Displaced::deserialize(mem::take(&mut record.extra)).map_err(D::Error::custom)?;
+        record.extra = rest;
+        record.policy = later_settings.apply_to(record.policy);
+        for generation in &mut record.generations {
+            generation.flink_line = flink_lines.remove(&generation.number.to_string());
+        }
+        if maybe_stale {
+            match &mut record.current {
+                Some(current) => {
+                    current.phase = Phase::Confirming { was_healthy: current.phase.is_healthy() }
+                }
+                None => record.state = SavedState::Missing(RESTORED.to_owned()),
+            }
+        }
+        Ok(record.migrated())
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct StoredGoal {
+    suspended: bool,
+    /// True for a deletion by force.
+    deleting: Option<bool>,
+}
+
+impl From<StoredGoal> for Goal {
+    fn from(stored: StoredGoal) -> Self {
+        match stored.deleting {
+            Some(true) => Self::ForceDelete,
+            Some(false) => Self::Delete,
+            None if stored.suspended => Self::Suspend,
+            None => Self::Run,
+        }
+    }
+}
+
+impl From<Goal> for StoredGoal {
+    fn from(goal: Goal) -> Self {
+        let deleting = goal.is_deletion().then_some(goal == Goal::ForceDelete);
+        Self { suspended: goal == Goal::Suspend, deleting }
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct StoredPhase {
+    healthy: bool,
+    stopping: bool,
+}
+
+impl From<StoredPhase> for Phase {
+    fn from(StoredPhase { healthy, stopping }: StoredPhase) -> Self {
+        if stopping { Self::Stopping { was_healthy: healthy } } else { Self::active(healthy) }
+    }
+}
+
+impl From<Phase> for StoredPhase {
+    fn from(phase: Phase) -> Self {
+        Self { healthy: phase.is_healthy(), stopping: phase.is_stopping() }
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct StoredActivity {
+    activity: ActivityName,
+    /// If it is erased, the next step sets it again.
+    #[serde(default, skip_serializing_if = "is_default")]
+    restoring: bool,
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-enum StoredState {
+enum ActivityName {
+    Waiting,
+    Running,
+    Restarting,
+}
+
+impl From<StoredActivity> for Activity {
+    fn from(stored: StoredActivity) -> Self {
+        match stored.activity {
+            ActivityName::Waiting if stored.restoring => Self::Restoring,
+            ActivityName::Waiting => Self::Waiting,
+            ActivityName::Running => Self::Running,
+            ActivityName::Restarting => Self::Restarting,
+        }
+    }
+}
+
+impl From<Activity> for StoredActivity {
+    fn from(activity: Activity) -> Self {
+        let name = match activity {
+            Activity::Waiting | Activity::Restoring => ActivityName::Waiting,
+            Activity::Running => ActivityName::Running,
+            Activity::Restarting => ActivityName::Restarting,
+        };
+        Self { activity: name, restoring: activity == Activity::Restoring }
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum StoredState {
     Empty,
     At {
         path: String,
         /// Unused, but release 0.6.0 cannot parse a record without it.
         #[serde(default)]
         probes: u32,
+        #[serde(flatten)]
+        extra: UnknownFields,
     },
     Missing(String),
-}
-
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-enum StoredActivity {
-    Waiting,
-    Running,
-    Restarting,
-}
-
-#[derive(Serialize, Deserialize)]
-struct StoredJob {
-    job: JobId,
-    generation: u32,
-    from: StoredState,
-    admitted_at_ms: u64,
-    activity: StoredActivity,
-    activity_since_ms: u64,
-    healthy: bool,
-    stopping: bool,
-    failed_stops: u32,
-    last_result: u32,
-    /// If it is erased, the next step sets it again.
-    #[serde(default, skip_serializing_if = "is_default")]
-    restoring: bool,
-    #[serde(flatten)]
-    extra: Extra,
 }
 
 impl From<StoredState> for SavedState {
     fn from(stored: StoredState) -> Self {
         match stored {
             StoredState::Empty => Self::Empty,
-            StoredState::At { path, .. } => Self::At(path),
+            StoredState::At { path, extra, .. } => Self::At { path, extra },
             StoredState::Missing(reason) => Self::Missing(reason),
         }
     }
@@ -119,146 +186,8 @@ impl From<SavedState> for StoredState {
     fn from(state: SavedState) -> Self {
         match state {
             SavedState::Empty => Self::Empty,
-            SavedState::At(path) => Self::At { path, probes: 0 },
+            SavedState::At { path, extra } => Self::At { path, probes: 0, extra },
             SavedState::Missing(reason) => Self::Missing(reason),
-        }
-    }
-}
-
-impl StoredJob {
-    fn into_current(self, maybe_stale: bool) -> CurrentJob {
-        let was_healthy = self.healthy;
-        CurrentJob {
-            job: self.job,
-            generation: self.generation,
-            phase: match (maybe_stale, self.stopping) {
-                (true, _) => Phase::Confirming { was_healthy },
-                (false, true) => Phase::Stopping { was_healthy },
-                (false, false) => Phase::active(was_healthy),
-            },
-            from: self.from.into(),
-            admitted_at_ms: self.admitted_at_ms,
-            activity: match self.activity {
-                StoredActivity::Waiting if self.restoring => Activity::Restoring,
-                StoredActivity::Waiting => Activity::Waiting,
-                StoredActivity::Running => Activity::Running,
-                StoredActivity::Restarting => Activity::Restarting,
-            },
-            activity_since_ms: self.activity_since_ms,
-            failed_stops: self.failed_stops,
-            last_result: self.last_result,
-            extra: self.extra,
-        }
-    }
-}
-
-impl From<CurrentJob> for StoredJob {
-    fn from(current: CurrentJob) -> Self {
-        Self {
-            job: current.job,
-            generation: current.generation,
-            from: current.from.into(),
-            admitted_at_ms: current.admitted_at_ms,
-            activity: match current.activity {
-                Activity::Waiting | Activity::Restoring => StoredActivity::Waiting,
-                Activity::Running => StoredActivity::Running,
-                Activity::Restarting => StoredActivity::Restarting,
-            },
-            activity_since_ms: current.activity_since_ms,
-            healthy: current.phase.is_healthy(),
-            stopping: current.phase.is_stopping(),
-            failed_stops: current.failed_stops,
-            last_result: current.last_result,
-            restoring: current.activity == Activity::Restoring,
-            extra: current.extra,
-        }
-    }
-}
-
-impl From<StoredDeployment> for Deployment {
-    fn from(mut stored: StoredDeployment) -> Self {
-        for generation in &mut stored.generations {
-            generation.flink_line = stored.flink_lines.remove(&generation.number.to_string());
-        }
-        Self {
-            uid: stored.uid,
-            policy: stored.later_settings.apply_to(stored.policy),
-            replaced_policy: stored.replaced_policy,
-            generations: stored.generations,
-            desired: stored.desired,
-            stable: stored.stable,
-            initial_savepoint: stored.initial_savepoint,
-            start: stored.start,
-            state: match stored.current {
-                None if stored.maybe_stale => SavedState::Missing(RESTORED.to_owned()),
-                _ => stored.state.into(),
-            },
-            goal: match stored.deleting {
-                Some(true) => Goal::ForceDelete,
-                Some(false) => Goal::Delete,
-                None if stored.suspended => Goal::Suspend,
-                None => Goal::Run,
-            },
-            finished: stored.finished,
-            sequence: stored.sequence,
-            current: stored.current.map(|job| job.into_current(stored.maybe_stale)),
-            next: stored.next,
-            last_early_start: stored.last_early_start,
-            unconfirmed: stored.unconfirmed,
-            savepoints: stored.savepoints,
-            failures: stored.failures,
-            retry_at_ms: stored.retry_at_ms,
-            failure: stored.failure,
-            savepoint_failure: stored.savepoint_failure,
-            obstacle: stored.obstacle,
-            obstacle_since_ms: stored.obstacle_since_ms,
-            restored_at_ms: stored.restored_at_ms,
-            health: stored.health,
-            scaling: stored.scaling,
-            events: stored.events,
-            extra: stored.extra,
-        }
-        .migrated()
-    }
-}
-
-impl From<Deployment> for StoredDeployment {
-    fn from(record: Deployment) -> Self {
-        let line =
-            |generation: &Generation| Some((generation.number.to_string(), generation.flink_line.clone()?));
-        Self {
-            uid: record.uid,
-            later_settings: LaterSettings::of(record.policy.clone()),
-            scaling: record.scaling,
-            policy: record.policy,
-            replaced_policy: record.replaced_policy,
-            flink_lines: record.generations.iter().filter_map(line).collect(),
-            generations: record.generations,
-            desired: record.desired,
-            stable: record.stable,
-            initial_savepoint: record.initial_savepoint,
-            start: record.start,
-            state: record.state.into(),
-            suspended: record.goal == Goal::Suspend,
-            deleting: record.goal.is_deletion().then_some(record.goal == Goal::ForceDelete),
-            finished: record.finished,
-            sequence: record.sequence,
-            maybe_stale: record.current.as_ref().is_some_and(|current| current.phase.is_confirming()),
-            current: record.current.map(Into::into),
-            next: record.next,
-            last_early_start: record.last_early_start,
-            unconfirmed: record.unconfirmed,
-            savepoints: record.savepoints,
-            failures: record.failures,
-            retry_at_ms: record.retry_at_ms,
-            failure: record.failure,
-            savepoint_failure: record.savepoint_failure,
-            obstacle: record.obstacle,
-            obstacle_since_ms: record.obstacle_since_ms,
-            restored_at_ms: record.restored_at_ms,
-            health: record.health,
-            events: record.events,
-            extra: record.extra,
         }
     }
 }

@@ -9,9 +9,8 @@ use kv_types::Revision;
 use serde::{Deserialize, Serialize};
 
 use crate::names::JobId;
-use crate::record::fields::is_default;
-use crate::record::unknown::{Unknown, keep_unknown};
 use crate::record::{Exit, Job, JobState, Resources};
+use crate::stored::{Extensible, UnknownFields, is_default};
 
 /// Where a job of engine `flink` runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
@@ -58,12 +57,12 @@ pub enum Hold {
 
 /// The size and the progress of an application, in the record of its job.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, remote = "Self")]
+#[serde(default)]
 pub struct Application {
     /// What the JobManager takes of its node.
-    pub job_manager: Resources,
+    pub job_manager: Extensible<Resources>,
     /// What each TaskManager takes. It has as many Flink slots as slots of its node.
-    pub task_manager: Resources,
+    pub task_manager: Extensible<Resources>,
     /// True once a dispatcher has written its [`FlinkApplication`], after which it can be placed.
     pub prepared: bool,
     /// The secret with its credentials, if its processes use TLS and a store token.
@@ -100,9 +99,6 @@ pub struct Application {
     /// Set until its job may start, if its processes were started early.
     #[serde(skip_serializing_if = "is_default")]
     pub hold: Option<Hold>,
-    /// True if it has no TaskManager, and ends as soon as its JobManager has reported on the job that it holds back.
-    #[serde(skip_serializing_if = "is_default")]
-    pub(crate) is_check: bool,
     /// The slots that the job's graph needs, if they are more than the run's parallelism, or 0.
     #[serde(skip_serializing_if = "is_default")]
     pub graph_slots: u32,
@@ -118,11 +114,9 @@ pub struct Application {
     /// How the job has ended. It is written before Flink deletes its HA data, so that no JobManager starts again.
     pub outcome: Option<(JobState, Exit)>,
     /// Fields added by newer releases, preserved on rewrite.
-    #[serde(skip)]
-    pub(crate) unknown: Unknown,
+    #[serde(flatten)]
+    pub(crate) extra: Extra,
 }
-
-keep_unknown!(Application);
 
 /// A TaskManager that leaves a draining or cordoned node once its replacement has started.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -132,6 +126,9 @@ pub(crate) struct Leaving {
     /// That of its attempt on the node.
     pub epoch: Revision,
     pub replacement: u32,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub extra: UnknownFields,
 }
 
 impl Leaving {
@@ -149,9 +146,6 @@ impl Application {
 
     /// Returns how many TaskManagers it has at a parallelism, with its standbys and the replacements for a drain.
     pub fn task_managers_for(&self, parallelism: u32) -> usize {
-        if self.is_check {
-            return 0;
-        }
         let needed = u64::from(self.slots_for(parallelism)).div_ceil(self.task_manager.slots.max(1));
         usize::try_from(needed + u64::from(self.standby) + self.leaving.len() as u64).unwrap_or(usize::MAX)
     }
@@ -183,6 +177,9 @@ pub struct StateCheck {
     pub is_final: bool,
     /// Where that running job keeps the names of its operators, relative to the state directory.
     pub writer_dir: Option<String>,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub extra: UnknownFields,
 }
 
 /// Makes a job one TaskManager of an application, or its standby JobManager.
@@ -201,9 +198,6 @@ pub struct TaskManager {
     /// The approximate size of the state on its node's disk, or 0 if there is little.
     #[serde(default, skip_serializing_if = "is_default")]
     pub local_state_bytes: u64,
-    /// True for the standby JobManager.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) is_job_manager: bool,
     /// The epoch of the attempt that it was created to replace, or 0.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) replaces_epoch: Revision,
@@ -281,12 +275,24 @@ impl Job {
     }
 
     pub(crate) fn set_hold(&mut self, hold: Option<Hold>) {
-        self.set_application(self.application().map(|application| Application { hold, ..application }));
+        if let Some(application) = self.application_mut() {
+            application.hold = hold;
+        }
+    }
+
+    /// Returns how many TaskManagers the job needs if its application has this size. A check needs none.
+    pub fn wanted_task_managers(&self, application: &Application) -> usize {
+        if self.kind.is_check() { 0 } else { application.task_managers_for(self.spec.parallelism) }
+    }
+
+    /// Returns the numbers of the TaskManagers of the job's application.
+    pub fn task_manager_numbers(&self) -> &[u32] {
+        self.application().map_or(&[], |application| &application.task_managers)
     }
 
     /// Returns the deployment in whose directory an application keeps its state. An adopted one stays in its run's.
     pub fn state_deployment(&self) -> Option<String> {
-        self.membership().filter(|member| !member.adopted).map(|member| member.deployment)
+        self.membership.as_ref().filter(|member| !member.adopted).map(|member| member.deployment.clone())
     }
 
     /// Returns the job of an application's standby JobManager. `id` is this job's.
@@ -296,12 +302,11 @@ impl Job {
 
     /// Returns the name of the secret with the credentials of the job's application.
     pub fn application_credential(&self) -> Option<String> {
-        self.application().map_or_else(|| self.task_manager()?.credential, |it| it.credential)
+        self.application().map_or_else(|| self.task_manager()?.credential.clone(), |it| it.credential.clone())
     }
 
     /// Returns the numbers and the jobs of an application's TaskManagers. `id` is this job's.
     pub fn task_manager_jobs(&self, id: &JobId) -> Vec<(u32, JobId)> {
-        let numbers = self.application().unwrap_or_default().task_managers;
-        numbers.into_iter().map(|number| (number, TaskManager::job_id(id, number))).collect()
+        self.task_manager_numbers().iter().map(|number| (*number, TaskManager::job_id(id, *number))).collect()
     }
 }

@@ -3,7 +3,8 @@
 use kv_client::{Extra, Record};
 use serde::{Deserialize, Serialize};
 
-use crate::record::fields::fields;
+use crate::record::owned::{Ownership, impl_owned};
+use crate::stored::{is_default, or_default};
 
 /// An asynchronous operation that a dispatcher forwarded to a Flink cluster: a savepoint, Flink checkpoint or stop
 /// under `/flink-operation/<jobId>/<triggerId>`, or a savepoint disposal under `/flink-disposal/<triggerId>`.
@@ -36,12 +37,16 @@ impl Record for FlinkOperation {}
 pub struct FlinkJob {
     /// When Flink accepted the job.
     pub submitted_at_ms: u64,
-    /// The creator, and fields of newer writers.
+    /// The creator and the team.
+    #[serde(flatten)]
+    pub ownership: Ownership,
+    /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,
 }
 
-fields!(FlinkJob with Creator {});
+impl Record for FlinkJob {}
+impl_owned!(FlinkJob);
 
 /// `/flink-leader/<clusterId>`: the JobManager that leads a Flink cluster. `integrations/flink-ha` writes it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,21 +60,15 @@ pub struct FlinkLeader {
     /// The URL of its REST API, which it publishes shortly after the election.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rest: Option<String>,
+    /// The epoch in which its node has started the JobManager of an application.
+    #[serde(default, deserialize_with = "or_default", skip_serializing_if = "Option::is_none")]
+    pub epoch: Option<i64>,
+    /// True once the JobManager of an application has done all that it may do while its job is held back.
+    #[serde(default, deserialize_with = "or_default", skip_serializing_if = "is_default")]
+    pub awaits_release: bool,
     /// Fields added by newer releases.
     #[serde(flatten)]
     pub extra: Extra,
 }
 
 impl Record for FlinkLeader {}
-
-impl FlinkLeader {
-    /// Returns the epoch in which its node has started the JobManager of an application.
-    pub fn epoch(&self) -> Option<i64> {
-        self.extra.get("epoch")?.as_i64()
-    }
-
-    /// True once the JobManager of an application has done all that it may do while its job is held back.
-    pub fn awaits_release(&self) -> bool {
-        self.extra.get("awaits_release").is_some_and(|value| value == true)
-    }
-}

@@ -5,6 +5,8 @@ use kv_client::{Extra, Record};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::stored::UnknownFields;
+
 /// The format of a savepoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
@@ -108,6 +110,9 @@ pub struct NewestState {
     pub is_savepoint: bool,
     /// True if that search has taken place.
     pub is_stop_settled: bool,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub extra: UnknownFields,
 }
 
 impl Record for NewestState {}
@@ -117,6 +122,9 @@ impl Record for NewestState {}
 pub(crate) struct JobStart {
     /// A savepoint or checkpoint. Without one, the job starts empty.
     pub path: Option<String>,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub extra: UnknownFields,
 }
 
 impl Record for JobStart {}

@@ -18,7 +18,7 @@ pub(crate) struct FailedOn(Vec<NodeRef>);
 impl FailedOn {
     /// Returns the job's list, with the node of its last attempt.
     pub(crate) fn after(job: &Job) -> Self {
-        let Self(mut nodes) = job.failed_on();
+        let Self(mut nodes) = job.failed_on.clone();
         if let Some(last) = job.attempts.last() {
             nodes.retain(|node| *node != last.owner);
             nodes.push(last.owner.clone());

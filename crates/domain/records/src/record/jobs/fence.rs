@@ -3,6 +3,8 @@
 use kv_types::LeaseId;
 use serde::{Deserialize, Serialize};
 
+use crate::stored::UnknownFields;
+
 /// The terms on which an attempt runs. [`crate::fencing`] describes the protocol.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fence {
@@ -19,6 +21,9 @@ pub struct Fence {
     /// When the job will move, in Unix milliseconds, if its lease has ended and no witness is left. It is only for display.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moves_at_ms: Option<u64>,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub extra: UnknownFields,
 }
 
 impl Fence {
@@ -40,4 +45,7 @@ pub struct Witness {
     pub id: String,
     /// The base URL of its REST API.
     pub url: String,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub extra: UnknownFields,
 }

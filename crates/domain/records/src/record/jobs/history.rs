@@ -6,6 +6,8 @@ use kv_client::{Extra, Record};
 use kv_types::Revision;
 use serde::{Deserialize, Serialize};
 
+use crate::stored::UnknownFields;
+
 /// `/job-repeat/<jobId>`: the first requests that repeated the job's submission.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Repeats {
@@ -41,12 +43,21 @@ pub struct Repeat {
     /// The user who sent it. `None` without authentication.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub extra: UnknownFields,
 }
 
 impl Repeat {
     /// Creates the entry from its fields.
     pub fn new(id: u32, at_ms: u64, dispatcher: &str, user: Option<&str>) -> Self {
-        Self { id, at_ms, dispatcher: dispatcher.to_owned(), user: user.map(str::to_owned) }
+        Self {
+            id,
+            at_ms,
+            dispatcher: dispatcher.to_owned(),
+            user: user.map(str::to_owned),
+            extra: UnknownFields::NONE,
+        }
     }
 }
 
@@ -80,6 +91,9 @@ pub struct StreamTail {
     size: u64,
     /// Output need not be UTF-8, and JSON would escape a control character in six bytes.
     base64: String,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    extra: UnknownFields,
 }
 
 impl StreamTail {
@@ -88,7 +102,11 @@ impl StreamTail {
 
     /// Keeps the last [`Self::MAX_BYTES`] of `bytes`, with which a stream of `size` bytes ends.
     pub fn new(bytes: &[u8], size: u64) -> Self {
-        Self { size, base64: STANDARD.encode(&bytes[bytes.len().saturating_sub(Self::MAX_BYTES)..]) }
+        Self {
+            size,
+            base64: STANDARD.encode(&bytes[bytes.len().saturating_sub(Self::MAX_BYTES)..]),
+            extra: UnknownFields::NONE,
+        }
     }
 
     /// Returns the length of the whole stream.

@@ -11,12 +11,14 @@ use super::fence::Fence;
 use super::log::Log;
 use super::resources::Usage;
 use super::restart::{OnLostStore, RestartStrategy};
+use super::wait_reason::{self, WaitReason};
 use crate::names::TriggerId;
-use crate::record::fields::{fields, is_default};
+use crate::record::owned::{Ownership, impl_owned};
 use crate::record::{
-    Application, Capabilities, JobRole, JobScaling, Membership, NodeRef, PackageRef, Problem, RestoreMode,
-    RunCode, Snapshots, StateCheck, StatePolicy, TaskManager, Tracking,
+    Capabilities, JobKind, JobScaling, Membership, NodeRef, PackageRef, Problem, RestoreMode, RunCode,
+    RunOptions, Snapshots, StateCheck, StatePolicy, Tracking,
 };
+use crate::stored::{Extensible, UnknownFields, is_default};
 
 /// A job's state, with Flink's names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -123,6 +125,9 @@ pub struct JobSpec {
     /// What happens to the job while its node cannot reach the store.
     #[serde(default)]
     pub on_lost_store: OnLostStore,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub extra: UnknownFields,
 }
 
 /// The node that should claim a job. Placement is a hint: only the claim makes a node the owner.
@@ -135,6 +140,9 @@ pub struct Placed {
     /// When the job was placed.
     #[serde(default)]
     pub at_ms: u64,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub extra: UnknownFields,
 }
 
 /// One start of main().
@@ -155,6 +163,9 @@ pub struct Attempt {
     /// The JobManager process that the job was to be submitted to, identified by a name that is random for each start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job_manager: Option<String>,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub extra: UnknownFields,
 }
 
 impl JobSpec {
@@ -207,11 +218,14 @@ pub struct Exit {
     /// A message for users, such as the last lines of stderr.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub text: String,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub extra: UnknownFields,
 }
 
 /// `/job/<jobId>`: a job's specification, state and recent attempts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-// `migrations::placement_hold` implements the traits on top of the derived functions.
+// `migrations::stored_job` implements the traits on top of the derived functions.
 #[serde(remote = "Self")]
 pub struct Job {
     /// The specification, fixed at admission.
@@ -233,9 +247,9 @@ pub struct Job {
     /// Placement chooses them only if no other node fits.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unfit: Vec<NodeRef>,
-    /// What the job is waiting for, as a message for users.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub waiting: Option<String>,
+    /// What the job is waiting for.
+    #[serde(flatten, with = "wait_reason")]
+    pub waiting: Option<WaitReason>,
     /// When main() created the job, or `None` before that. Creation makes the run succeed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created_at_ms: Option<u64>,
@@ -259,60 +273,89 @@ pub struct Job {
     /// When the job reached a terminal state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_at_ms: Option<u64>,
+    /// The creator and the team.
+    #[serde(flatten)]
+    pub ownership: Ownership,
+    /// The options that the run was submitted with.
+    #[serde(flatten, serialize_with = "RunOptions::serialize_stated")]
+    pub options: RunOptions,
+    /// The dispatcher that admitted the job. Earlier releases record it only in the run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub accepted_by: Option<String>,
+    /// The user who triggered or backfilled the run of a schedule. The job's creator is the schedule's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub started_by: Option<String>,
+    /// The code that was admitted. Releases up to 0.6.0 did not record it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub code: Option<RunCode>,
+    /// What the job's node has found wrong with it, although that did not prevent its start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
+    /// The capabilities that admission has found the job's program to require.
+    #[serde(default, skip_serializing_if = "Capabilities::has_nothing_to_store")]
+    pub(crate) requires: Capabilities,
+    /// Whether main() was started for a Flink cluster and no owner has seen it return or fail.
+    #[serde(rename = "main_pending", default, skip_serializing_if = "is_default")]
+    pub is_main_pending: bool,
+    /// True if `spec.parallelism` is only a placeholder, because Flink's `parallelism.default` applies.
+    #[serde(rename = "flinks_parallelism", default, skip_serializing_if = "is_default")]
+    pub(crate) uses_flinks_parallelism: bool,
+    /// The events that the other fields no longer show.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) history: Log,
+    /// When the job's time limit ends, in Unix milliseconds, once main() has started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deadline_ms: Option<u64>,
+    /// The same in steady time, which decides.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) steady_deadline_ms: Option<u64>,
+    /// What the kept attempts have used, by their numbers.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) usage: BTreeMap<u32, Extensible<Usage>>,
+    /// The checkpoints and savepoints of a job on a Flink cluster.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub snapshots: Box<Snapshots>,
+    /// What the owner has found out about the state that the job runs on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub tracking: Box<Tracking>,
+    /// The settings of the job's deployment that its owner acts on.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub state_policy: StatePolicy,
+    /// What the owner's samples show to be wrong with the Flink job of a deployment.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub problems: Vec<Problem>,
+    /// The state of the rescales of a deployment's Flink job.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub scaling: Box<JobScaling>,
+    /// The job's tie to its deployment, if it has one.
+    #[serde(rename = "deployment", default, skip_serializing_if = "Option::is_none")]
+    pub membership: Option<Membership>,
+    /// What the job runs.
+    #[serde(flatten)]
+    pub kind: JobKind,
+    /// The directories with the state that an application starts from, which its sandbox shows read-only. Each
+    /// is absolute, or relative to the state directory.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub readable_state: BTreeSet<String>,
+    /// The name of its deployment's directory in the state directory, if that is not the deployment's own name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state_name: Option<String>,
+    /// The state with which the graph of a held application is compared.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state_check: Option<StateCheck>,
+    /// The nodes on which it, or its deployment's previous job, has just failed.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) failed_on: FailedOn,
+    /// True in an export that omits the arguments and the configuration, because its reader may not see them.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub inputs_withheld: bool,
     /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,
 }
 
-fields!(Job with Creator, Options {
-    /// Returns the dispatcher that admitted the job. Earlier releases record it only in the run.
-    "accepted_by": Option<&str> => pub accepted_by, pub(crate) set_accepted_by;
-    /// Returns the user who triggered or backfilled the run of a schedule. The job's creator is the schedule's.
-    "started_by": Option<&str> => pub started_by, pub(crate) set_started_by;
-    /// Returns the code that was admitted. Releases up to 0.6.0 did not record it.
-    "code": Option<RunCode> => pub code, pub(crate) set_code;
-    /// Returns what the job's node has found wrong with it, although that did not prevent its start.
-    "warning": Option<&str> => pub warning, pub(crate) set_warning;
-    /// The capabilities that admission has found the job's program to require.
-    "requires": Capabilities => pub(in crate::record) stored_requirements, pub(in crate::record) set_stored_requirements;
-    /// Whether main() was started for a Flink cluster and no owner has seen it return or fail.
-    "main_pending": bool => pub is_main_pending, pub(crate) set_main_pending;
-    /// True if `spec.parallelism` is only a placeholder, because Flink's `parallelism.default` applies.
-    "flinks_parallelism": bool => pub(crate) uses_flinks_parallelism, pub(crate) set_flinks_parallelism;
-    /// The events that the other fields no longer show.
-    "history": Log => pub(crate) stored_log, pub(crate) set_stored_log;
-    /// Returns when the job's time limit ends, in Unix milliseconds, once main() has started.
-    "deadline_ms": Option<u64> => pub deadline_ms, pub(crate) set_deadline_ms;
-    /// The same in steady time, which decides.
-    "steady_deadline_ms": Option<u64> => pub(crate) steady_deadline_ms, pub(crate) set_steady_deadline_ms;
-    /// What the kept attempts have used, by their numbers.
-    "usage": BTreeMap<u32, Usage> => pub(crate) usage, pub(in crate::record) set_usage;
-    /// Returns the checkpoints and savepoints of a job on a Flink cluster.
-    "snapshots": Snapshots => pub snapshots, pub(crate) set_snapshots;
-    /// Returns what the owner has found out about the state that the job runs on.
-    "tracking": Tracking => pub tracking, pub(crate) set_tracking;
-    /// Returns the settings of the job's deployment that its owner acts on.
-    "state_policy": StatePolicy => pub state_policy, pub(crate) set_state_policy;
-    /// Returns what the owner's samples show to be wrong with the Flink job of a deployment.
-    "problems": Vec<Problem> => pub problems, pub(crate) set_problems;
-    /// Returns the state of the rescales of a deployment's Flink job.
-    "scaling": JobScaling => pub scaling, pub(crate) set_scaling;
-    /// Returns the job's tie to its deployment, if it has one.
-    "deployment": Option<Membership> => pub membership, pub(crate) set_membership;
-    /// Returns the state of the Flink application whose JobManager the job runs.
-    "application": Option<Application> => pub application, pub(crate) set_application;
-    /// Returns the directories with the state that an application starts from, which its sandbox shows read-only. Each
-    /// is absolute, or relative to the state directory.
-    "readable_state": BTreeSet<String> => pub readable_state, pub(crate) set_readable_state;
-    /// The name of its deployment's directory in the state directory, if that is not the deployment's own name.
-    "state_name": Option<String> => pub state_name, pub(crate) set_state_name;
-    /// Returns the state with which the graph of a held application is compared.
-    "state_check": Option<StateCheck> => pub state_check, pub(crate) set_state_check;
-    /// The nodes on which it, or its deployment's previous job, has just failed.
-    "failed_on": FailedOn => pub(crate) failed_on, pub(crate) set_failed_on;
-    /// Returns which TaskManager of an application the job is.
-    "task_manager": Option<TaskManager> => pub task_manager, pub(crate) set_task_manager;
-});
+impl Record for Job {}
+impl_owned!(Job);
 
 impl Job {
     /// The maximum length of [`Job::attempts`].
@@ -323,6 +366,7 @@ impl Job {
     /// Returns a job that has just been admitted.
     pub(crate) fn new(spec: JobSpec, trigger: TriggerId, admitted_at_ms: u64) -> Self {
         Self {
+            kind: JobKind::of(spec.engine),
             spec,
             trigger,
             state: JobState::Initializing,
@@ -339,7 +383,31 @@ impl Job {
             last_failure: None,
             admitted_at_ms,
             ended_at_ms: None,
-            extra: Default::default(),
+            ownership: Ownership::default(),
+            options: RunOptions::default(),
+            accepted_by: None,
+            started_by: None,
+            code: None,
+            warning: None,
+            requires: Capabilities::default(),
+            is_main_pending: false,
+            uses_flinks_parallelism: false,
+            history: Log::default(),
+            deadline_ms: None,
+            steady_deadline_ms: None,
+            usage: BTreeMap::new(),
+            snapshots: Box::default(),
+            tracking: Box::default(),
+            state_policy: StatePolicy::default(),
+            problems: Vec::new(),
+            scaling: Box::default(),
+            membership: None,
+            readable_state: BTreeSet::new(),
+            state_name: None,
+            state_check: None,
+            failed_on: FailedOn::default(),
+            inputs_withheld: false,
+            extra: Extra::new(),
         }
     }
 
@@ -368,19 +436,24 @@ impl Job {
     /// files: it gets its code from its JobManager.
     pub fn packages(&self) -> impl Iterator<Item = &PackageRef> {
         let is_listed = !self.spec.has_jar() && self.spec.class_path.contains(&self.spec.program);
-        let program = (self.role() != JobRole::TaskManager && !is_listed).then_some(&self.spec.program);
+        let program = (!self.kind.is_task_manager() && !is_listed).then_some(&self.spec.program);
         program.into_iter().chain(&self.spec.class_path)
     }
 
     /// Returns the packages on the class path.
     pub fn libraries(&self) -> &[PackageRef] {
-        let all = &self.spec.class_path;
-        &all[..all.len().saturating_sub(self.options().files.len())]
+        self.libraries_and_files().0
     }
 
     /// Returns the packages whose files are in the working directory.
     pub fn file_packages(&self) -> &[PackageRef] {
-        &self.spec.class_path[self.libraries().len()..]
+        self.libraries_and_files().1
+    }
+
+    /// The stored list does not mark where the files begin. It ends with one package for each item of the option `files`.
+    fn libraries_and_files(&self) -> (&[PackageRef], &[PackageRef]) {
+        let all = &self.spec.class_path;
+        all.split_at(all.len().saturating_sub(self.options.files.len()))
     }
 }
 
@@ -391,7 +464,7 @@ impl Job {
 ///
 /// With `on-lost-store: keep`, the key has no lease once main() has started. Only a process on the same work directory
 /// knows what still runs, so only it ends or releases the job. A forced cancel is the exception.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobOwner {
     /// The node's name.
     pub node: String,
@@ -403,19 +476,21 @@ pub struct JobOwner {
     /// The id of the node's work directory ([`crate::record::Node::work_dir`]).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub work_dir: Option<String>,
+    /// The memory that the job takes, copied like its slots.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub memory_bytes: u64,
+    /// The thousandths of a CPU that the job takes.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub cpu_millis: u64,
+    /// The terms on which the attempt outlives the lease, if it has any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fence: Option<Fence>,
     /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,
 }
 
-fields!(JobOwner {
-    /// The memory that the job takes, copied like its slots.
-    "memory_bytes": u64 => pub(in crate::record) memory_bytes, pub(in crate::record) set_memory_bytes;
-    /// The thousandths of a CPU that the job takes.
-    "cpu_millis": u64 => pub(in crate::record) cpu_millis, pub(in crate::record) set_cpu_millis;
-    /// Returns the terms on which the attempt outlives the lease, if it has any.
-    "fence": Option<Fence> => pub fence, pub(crate) set_fence;
-});
+impl Record for JobOwner {}
 
 /// `/job-cancel/<jobId>`: a pending cancel request, which tells the job's owner to stop it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

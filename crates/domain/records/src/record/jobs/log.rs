@@ -3,10 +3,10 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::record::fields::is_default;
+use crate::stored::{OpenEnum, UnknownFields, is_default};
 
 /// The events between a job's admission and its end, in causal order.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Log {
     pub entries: Vec<Entry>,
@@ -25,6 +25,9 @@ pub(crate) struct Log {
     /// The fingerprint of the current wait reason.
     #[serde(skip_serializing_if = "is_default")]
     pub waiting: Option<u32>,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub extra: UnknownFields,
 }
 
 /// An event in its stored form. `at` is in Unix milliseconds, and 0 if the writer did not know the time.
@@ -34,25 +37,35 @@ pub(crate) enum Entry {
     Wait {
         at: u64,
         reason: String,
+        #[serde(flatten)]
+        extra: UnknownFields,
     },
     Place {
         at: u64,
         node: String,
+        #[serde(flatten)]
+        extra: UnknownFields,
     },
     Start {
         at: u64,
         attempt: u32,
         node: String,
         epoch: i64,
+        #[serde(flatten)]
+        extra: UnknownFields,
     },
     Create {
         at: u64,
+        #[serde(flatten)]
+        extra: UnknownFields,
     },
     End {
         at: u64,
         attempt: u32,
         node: String,
         how: AttemptEnd,
+        #[serde(flatten)]
+        extra: UnknownFields,
     },
     /// Stands for this number of events.
     Dropped(u64),
@@ -64,7 +77,7 @@ pub(crate) enum Entry {
 /// How an attempt ended, in its stored form.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AttemptEnd {
-    pub outcome: AttemptOutcome,
+    pub outcome: OpenEnum<AttemptOutcome>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<i32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -72,6 +85,9 @@ pub(crate) struct AttemptEnd {
     /// One line of the exit's text, or the reason for a release.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub text: String,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub extra: UnknownFields,
 }
 
 /// How an attempt ended.

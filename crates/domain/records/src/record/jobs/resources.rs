@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::job::{Job, JobOwner};
-use crate::record::fields::is_default;
 use crate::record::{Cpus, Memory, Node};
+use crate::stored::{UnknownFields, is_default};
 
 /// Amounts of slots, memory and CPU.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, ToSchema)]
@@ -88,6 +88,9 @@ pub struct Offer {
     pub job_memory_bytes: Option<u64>,
     /// How the node enforces a job's limits.
     pub enforcement: Enforcement,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub extra: UnknownFields,
 }
 
 /// How a node enforces the limits of a job.
@@ -98,11 +101,15 @@ pub struct Enforcement {
     pub memory: String,
     /// `cgroup-v2`, `cgroup-v1` or `none`.
     pub cpu: String,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    #[schema(ignore)]
+    pub extra: UnknownFields,
 }
 
 impl fmt::Display for Enforcement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { memory, cpu } = self;
+        let Self { memory, cpu, .. } = self;
         if memory == cpu { f.write_str(memory) } else { write!(f, "memory={memory},cpu={cpu}") }
     }
 }
@@ -122,24 +129,27 @@ pub struct Usage {
 impl Node {
     /// Returns what the jobs on this node may take together.
     pub fn capacity(&self) -> Resources {
-        let Offer { memory_bytes, cpu_millis, .. } = self.offer();
-        Resources::new(self.slots.into(), memory_bytes, cpu_millis)
+        Resources::new(self.slots.into(), self.offer.memory_bytes, self.offer.cpu_millis)
     }
 }
 
 impl JobOwner {
     /// Returns what the job takes of its owner's node.
     pub fn demand(&self) -> Resources {
-        Resources::new(self.slots.into(), self.memory_bytes(), self.cpu_millis())
+        Resources::new(self.slots.into(), self.memory_bytes, self.cpu_millis)
     }
 
     pub(crate) fn new(node: String, incarnation: Revision, work_dir: Option<String>, job: &Job) -> Self {
-        let mut owner =
-            Self { node, incarnation, slots: job.spec.slots(), work_dir, extra: Default::default() };
-        let demand = job.demand();
-        owner.set_memory_bytes(demand.memory_bytes);
-        owner.set_cpu_millis(demand.cpu_millis);
-        owner
+        let Resources { memory_bytes, cpu_millis, .. } = job.demand();
+        Self {
+            node,
+            incarnation,
+            slots: job.spec.slots(),
+            work_dir,
+            memory_bytes,
+            cpu_millis,
+            ..Self::default()
+        }
     }
 }
 
@@ -147,9 +157,9 @@ impl Job {
     /// Returns what the job takes of its node. What its run does not state counts as 0.
     pub fn demand(&self) -> Resources {
         if let Some(application) = self.application() {
-            return application.job_manager;
+            return *application.job_manager;
         }
-        let options = self.options();
+        let options = &self.options;
         let (memory, cpus) = (options.memory.map_or(0, Memory::bytes), options.cpus.map_or(0, Cpus::millis));
         Resources::new(self.spec.slots().into(), memory, cpus)
     }
@@ -157,17 +167,17 @@ impl Job {
     /// Starts the job's time limit, unless it has none or an earlier attempt has started it.
     pub fn start_time_limit(&mut self, now: impl Into<Now>) {
         let now = now.into();
-        let Some(limit) = self.options().time_limit else { return };
+        let Some(limit) = self.options.time_limit else { return };
         let deadline = self.time_limit(now).unwrap_or_else(|| now.after(limit.millis()));
-        self.set_deadline_ms(Some(deadline.date_ms));
-        self.set_steady_deadline_ms(deadline.steady_ms);
+        self.deadline_ms = Some(deadline.date_ms);
+        self.steady_deadline_ms = deadline.steady_ms;
     }
 
     /// Returns the end of the job's time limit, once main() has started. A limit whose stored end cannot be right
     /// starts again `now`.
     pub fn time_limit(&self, now: Now) -> Option<Deadline> {
-        let stored = Deadline { date_ms: self.deadline_ms()?, steady_ms: self.steady_deadline_ms() };
-        let (Some(limit), Some(_)) = (self.options().time_limit, now.steady_ms) else { return Some(stored) };
+        let stored = Deadline { date_ms: self.deadline_ms?, steady_ms: self.steady_deadline_ms };
+        let (Some(limit), Some(_)) = (self.options.time_limit, now.steady_ms) else { return Some(stored) };
         let (left_ms, limit_ms) = (stored.left_ms(now), limit.millis());
         // A wrong clock of an earlier release has dated it, or a restore from etcd's format has reset steady time.
         let starts_later = left_ms > limit_ms.saturating_add(TOLERANCE_MS);
@@ -184,9 +194,8 @@ impl Job {
     pub(crate) fn note_usage(&mut self, epoch: Revision, usage: Usage) {
         let (Some(first), Some(last)) = (self.attempts.first(), self.attempts.last()) else { return };
         if last.epoch == epoch && !is_default(&usage) {
-            let mut all = self.usage().split_off(&first.number);
-            all.insert(last.number, usage);
-            self.set_usage(all);
+            self.usage = self.usage.split_off(&first.number);
+            self.usage.insert(last.number, usage.into());
         }
     }
 }

@@ -2,9 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::stored::UnknownFields;
+
 /// A job's restart strategy. Losing a node never counts as a failure: the job moves without using up a restart, unless
 /// the strategy is `none`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RestartStrategy {
     /// The job moves if its node is lost, and fails if main() fails.
@@ -18,6 +20,9 @@ pub enum RestartStrategy {
         attempts: u32,
         /// The delay before each restart.
         delay_ms: u64,
+        /// Fields added by newer releases, preserved on rewrite.
+        #[serde(flatten)]
+        extra: UnknownFields,
     },
     /// A failed main() is restarted after a delay that grows with each consecutive failure.
     ExponentialDelay(Backoff),
@@ -46,7 +51,7 @@ impl OnLostStore {
 }
 
 /// The parameters of [`RestartStrategy::ExponentialDelay`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backoff {
     /// The delay after the first failure.
     pub initial_ms: u64,
@@ -61,6 +66,9 @@ pub struct Backoff {
     /// The maximum number of consecutive restarts. `None` means unlimited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attempts: Option<u32>,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub extra: UnknownFields,
 }
 
 /// A restart that the strategy grants after a failure of main().
@@ -73,6 +81,11 @@ pub struct Restart {
 }
 
 impl RestartStrategy {
+    /// Returns the strategy [`Self::FixedDelay`].
+    pub const fn fixed_delay(attempts: u32, delay_ms: u64) -> Self {
+        Self::FixedDelay { attempts, delay_ms, extra: UnknownFields::NONE }
+    }
+
     /// Returns the value of `restart-strategy.type`. All but `on-container-loss` are Flink's names.
     pub fn as_str(&self) -> &'static str {
         match self {
@@ -138,12 +151,13 @@ mod tests {
             reset_ms: 60_000,
             jitter_permille: 0,
             attempts: None,
+            extra: Default::default(),
         }
     }
 
     #[test]
     fn a_fixed_delay_counts_every_failure_of_the_jobs_life() {
-        let strategy = RestartStrategy::FixedDelay { attempts: 2, delay_ms: 7 };
+        let strategy = RestartStrategy::fixed_delay(2, 7);
         assert_eq!(strategy.after_failure(0, 0, 0), Some(Restart { failures: 1, pause_ms: 7 }));
         assert_eq!(strategy.after_failure(1, u64::MAX, 0), Some(Restart { failures: 2, pause_ms: 7 }));
         assert_eq!(strategy.after_failure(2, u64::MAX, 0), None);
@@ -179,10 +193,7 @@ mod tests {
         for (text, strategy) in [
             ("\"on-container-loss\"", RestartStrategy::OnContainerLoss),
             ("\"none\"", RestartStrategy::None),
-            (
-                "{\"fixed-delay\":{\"attempts\":3,\"delay_ms\":10}}",
-                RestartStrategy::FixedDelay { attempts: 3, delay_ms: 10 },
-            ),
+            ("{\"fixed-delay\":{\"attempts\":3,\"delay_ms\":10}}", RestartStrategy::fixed_delay(3, 10)),
         ] {
             assert_eq!(serde_json::from_str::<RestartStrategy>(text).unwrap(), strategy);
             assert_eq!(serde_json::to_string(&strategy).unwrap(), text);

@@ -5,13 +5,14 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::hash::{Hash, Hasher};
 
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::node::Node;
-use crate::record::{Engine, Job, JobRole, LaunchKey, SCHEDULE_VARIABLES};
+use crate::record::{Engine, Job, LaunchKey, SCHEDULE_VARIABLES};
 
-/// The former capabilities, which every process has. Stored records may still require them, so reading a set drops them.
+/// The former capabilities, which every process has. Stored records may still require them, so a set only preserves them.
 /// [`Node::advertise`] writes them for release 0.6.0, which checks them.
 const RETIRED: [&str; 25] = [
     "autoscaling",
@@ -79,63 +80,87 @@ impl Capability {
 }
 
 /// A set of capability names. It keeps the names that only later releases know.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize)]
-pub struct Capabilities(BTreeSet<String>);
+#[derive(Debug, Clone, Default)]
+pub struct Capabilities {
+    names: BTreeSet<String>,
+    /// The stored names that are in `RETIRED`. They are written back, and are otherwise ignored.
+    retired: Vec<&'static str>,
+}
+
+impl PartialEq for Capabilities {
+    fn eq(&self, other: &Self) -> bool {
+        self.names == other.names
+    }
+}
+
+impl Eq for Capabilities {}
+
+impl Hash for Capabilities {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.names.hash(state);
+    }
+}
+
+impl Serialize for Capabilities {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.names().chain(self.retired.iter().copied()).collect::<BTreeSet<_>>().serialize(serializer)
+    }
+}
 
 impl<'de> Deserialize<'de> for Capabilities {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let mut names = BTreeSet::<String>::deserialize(deserializer)?;
-        names.retain(|name| !RETIRED.contains(&name.as_str()));
-        Ok(Self(names))
+        let retired = RETIRED.into_iter().filter(|name| names.remove(*name)).collect();
+        Ok(Self { names, retired })
     }
 }
 
 impl Capabilities {
+    pub(in crate::record) fn has_nothing_to_store(&self) -> bool {
+        self.names.is_empty() && self.retired.is_empty()
+    }
+
     /// Returns true if the set has this capability.
     pub fn contains(&self, capability: Capability) -> bool {
-        self.0.contains(capability.as_str())
+        self.names.contains(capability.as_str())
     }
 
     /// Returns true if the set has every capability of `required`.
     pub fn covers(&self, required: &Self) -> bool {
-        self.0.is_superset(&required.0)
+        self.names.is_superset(&required.names)
     }
 
     /// Returns true if the set has no capability.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.names.is_empty()
     }
 
     /// Returns the names in ascending order.
     pub fn names(&self) -> impl Iterator<Item = &str> {
-        self.0.iter().map(String::as_str)
+        self.names.iter().map(String::as_str)
     }
 
     /// Adds one capability.
     pub fn insert(&mut self, capability: Capability) {
-        self.0.insert(capability.as_str().to_owned());
+        self.names.insert(capability.as_str().to_owned());
     }
 
     /// Adds every capability of `other`.
     pub fn merge(&mut self, other: Self) {
-        self.0.extend(other.0);
+        self.names.extend(other.names);
     }
 
     /// Adds the capability of a node that runs applications on a line of Flink, such as `1.20`.
     pub fn insert_flink(&mut self, line: &str) {
         self.insert(Capability::FLINK_APPLICATIONS);
-        self.0.insert(format!("flink-{line}"));
-    }
-
-    fn with(mut self, other: impl Into<Self>) -> Self {
-        self.merge(other.into());
-        self
+        self.names.insert(format!("flink-{line}"));
     }
 }
 
 impl FromIterator<Capability> for Capabilities {
     fn from_iter<T: IntoIterator<Item = Capability>>(all: T) -> Self {
-        Self(all.into_iter().map(|capability| capability.as_str().to_owned()).collect())
+        let names = all.into_iter().map(|capability| capability.as_str().to_owned()).collect();
+        Self { names, retired: Vec::new() }
     }
 }
 
@@ -148,18 +173,17 @@ impl From<Capability> for Capabilities {
 /// The names in alphabetical order, separated by commas.
 impl fmt::Display for Capabilities {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0.iter().map(String::as_str).collect::<Vec<_>>().join(","))
+        f.write_str(&self.names.iter().map(String::as_str).collect::<Vec<_>>().join(","))
     }
 }
 
 impl Node {
     /// Adds to the capabilities that the node advertises.
     pub fn advertise(&mut self, capabilities: impl Into<Capabilities>) {
-        let mut all = self.capabilities().with(capabilities);
+        self.capabilities.merge(capabilities.into());
         // Release 0.6.0 leaves a share of the schedules to every process that has `schedules`.
         let retired = RETIRED.into_iter().filter(|name| *name != "schedules" || self.is_dispatcher());
-        all.0.extend(retired.map(str::to_owned));
-        self.set_capabilities(all);
+        self.capabilities.retired = retired.collect();
     }
 }
 
@@ -167,19 +191,20 @@ impl Job {
     /// Returns the capabilities that the job's next owner needs.
     pub fn requirements(&self) -> Capabilities {
         let mut required = Capabilities::default();
-        if self.role().is_flink_process() {
+        if self.kind.is_flink_process() {
             required.insert(Capability::FLINK_APPLICATIONS);
-            match self.role() {
-                JobRole::Standby(_) => required.insert(Capability::STANDBY_JOB_MANAGERS),
-                JobRole::Check => required.insert(Capability::CHECKS),
-                JobRole::HeldJob => required.insert(Capability::HELD_JOBS),
-                JobRole::Process | JobRole::SessionJob | JobRole::JobManager | JobRole::TaskManager => {}
+            if self.kind.is_standby() {
+                required.insert(Capability::STANDBY_JOB_MANAGERS);
+            } else if self.kind.is_check() {
+                required.insert(Capability::CHECKS);
+            } else if self.hold().is_some() {
+                required.insert(Capability::HELD_JOBS);
             }
-            let version =
-                self.application().map_or_else(|| Some(self.task_manager()?.version), |it| it.version);
-            version.inspect(|line| required.insert_flink(line));
+            if let Some(line) = self.flink_line() {
+                required.insert_flink(line);
+            }
         } else if !self.is_on_flink() {
-            required.merge(self.stored_requirements());
+            required.merge(self.requires.clone());
             if self.spec.engine == Engine::Flink && self.needs_flink_client() {
                 required.insert(Capability::FLINK_CLIENT);
             }
@@ -189,7 +214,7 @@ impl Job {
 
     /// True if main() has files, variables or JVM options, which it cannot get where a JobManager runs it.
     fn needs_flink_client(&self) -> bool {
-        let options = self.options();
+        let options = &self.options;
         let is_launch_setting = |(key, value): (&String, &String)| match LaunchKey::of(key, Engine::Flink) {
             None | Some(LaunchKey::NoEffect) => false,
             Some(LaunchKey::JvmOptions { .. }) => !value.trim().is_empty(),
@@ -206,6 +231,6 @@ impl Job {
 
     /// Adds to the job's requirements.
     pub fn require(&mut self, capabilities: impl Into<Capabilities>) {
-        self.set_stored_requirements(self.stored_requirements().with(capabilities));
+        self.requires.merge(capabilities.into());
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::node::Node;
-use crate::record::{Engine, Job, JobRole, LaunchKey};
+use crate::record::{Engine, Job, JobKind, LaunchKey};
 
 /// A key of [`Node::faults`]. Later releases may write others, which are shown and have no further effect.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -76,19 +76,17 @@ impl Job {
     pub fn has_own_java(&self) -> bool {
         let is_java_home =
             |key: &String| LaunchKey::of(key, Engine::Process) == Some(LaunchKey::Variable("JAVA_HOME"));
-        self.spec.configuration.keys().any(is_java_home) && self.role() != JobRole::Process
+        self.spec.configuration.keys().any(is_java_home) && self.kind != JobKind::Process
     }
 
     /// Returns what the job's next attempt starts with, or `None` if the node's tests say nothing about that attempt.
     pub fn runtime(&self) -> Option<Runtime> {
-        match self.role() {
-            JobRole::Process => Some(Runtime::Java),
+        match &self.kind {
+            JobKind::Process => Some(Runtime::Java),
             // The next owner only follows a job that the cluster has.
-            JobRole::SessionJob => (!self.is_created()).then_some(Runtime::FlinkClient),
+            JobKind::SessionJob => (!self.is_created()).then_some(Runtime::FlinkClient),
             _ => {
-                let line =
-                    self.application().map_or_else(|| Some(self.task_manager()?.version), |it| it.version);
-                Some(line.map_or(Runtime::DefaultFlink, Runtime::Flink))
+                Some(self.flink_line().map_or(Runtime::DefaultFlink, |line| Runtime::Flink(line.to_owned())))
             }
         }
     }
@@ -97,13 +95,13 @@ impl Job {
 impl Node {
     /// Returns the cause and the remedy of a fault, if the process reports it.
     pub fn fault(&self, fault: &Fault) -> Option<String> {
-        self.faults().remove(fault.as_str())
+        self.faults.get(fault.as_str()).cloned()
     }
 
     /// Returns the faults that keep jobs from the node. A Java that is not installed counts only if `java_is_needed`: a
     /// cluster without any Java places its jobs, so that they fail with a message.
     pub(crate) fn failed_tests(&self, java_is_needed: bool) -> BTreeMap<String, String> {
-        let mut faults = self.faults();
+        let mut faults = self.faults.clone();
         // An old plugin keeps the same jobs away as a Flink that does not start.
         for (name, text) in faults.clone() {
             if let Some(line) = name.strip_prefix("plugin-") {
@@ -122,11 +120,9 @@ impl Node {
     /// Records a fault with one line that has its cause and its remedy, or clears it. The line continues a sentence whose
     /// subject is the process, as in "cannot start Java: ...". Every viewer can read it.
     pub fn set_fault(&mut self, fault: &Fault, text: Option<&str>) {
-        let mut faults = self.faults();
         match text {
-            Some(text) => faults.insert(fault.to_string(), text.to_owned()),
-            None => faults.remove(fault.as_str()),
+            Some(text) => self.faults.insert(fault.to_string(), text.to_owned()),
+            None => self.faults.remove(fault.as_str()),
         };
-        self.set_faults(&faults);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kv_client::Extra;
+use kv_client::{Extra, Record};
 use kv_types::Revision;
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +10,7 @@ use super::capability::Capabilities;
 use super::security::SecurityStatus;
 use super::settings::Settings;
 use crate::record::Offer;
-use crate::record::fields::fields;
+use crate::stored::{UnknownFields, is_default};
 
 /// The role of a registered process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -29,10 +29,20 @@ pub struct NodeRef {
     pub node: String,
     /// The create revision of `/node/<node>`.
     pub incarnation: Revision,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub extra: UnknownFields,
+}
+
+impl NodeRef {
+    /// Refers to the registration of `node` that was created at the revision `incarnation`.
+    pub fn new(node: String, incarnation: Revision) -> Self {
+        Self { node, incarnation, extra: UnknownFields::NONE }
+    }
 }
 
 /// The registration of a live process, attached to its lease.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
     /// The process's roles. A dispatcher with `jobmanager.jobmaster.single.enable = false` has both.
     pub roles: Vec<Role>,
@@ -73,43 +83,57 @@ pub struct Node {
     /// True once shutdown has begun: the node takes no new jobs and releases those that it has.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stopping: bool,
+    /// The capabilities that the node advertises.
+    #[serde(default, skip_serializing_if = "Capabilities::has_nothing_to_store")]
+    pub capabilities: Capabilities,
+    /// The line of Flink for applications that state none, if the node runs applications.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub flink_line: Option<String>,
+    /// How the process protects its ports.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub security: SecurityStatus,
+    /// Why the node cannot store packages and output, if it reports that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk_problem: Option<String>,
+    /// Why the node's jobs are less isolated than configured, if it reports that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub isolation_warning: Option<String>,
+    /// The uids of the process and of its jobs, which a cluster that is not secured serves. Replicas read it too.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub accounts: Vec<u32>,
+    /// What the node offers to jobs besides its slots.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub offer: Offer,
+    /// The labels that runs can require: `node.labels`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub labels: BTreeMap<String, String>,
+    /// The public key for which dispatchers encrypt the secrets of the node's jobs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sealing_key: Option<String>,
+    /// The id under which a dispatcher promises not to evict jobs. Only one process at a time has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub witness_id: Option<String>,
+    /// The process's reconcilers that keep failing, each with the time at which that began.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub failing_reconcilers: BTreeMap<String, u64>,
+    /// The kinds of requests that an overloaded dispatcher is rejecting, such as `submissions, lists`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rejected_work: Option<String>,
+    /// What the process has found wrong with itself: a line for each [`crate::record::Fault`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub faults: BTreeMap<String, String>,
+    /// The process's values of the config keys that act on the whole cluster.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub settings: Settings,
+    /// `https` if the REST API uses TLS. `rest_address` has no scheme.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rest_scheme: Option<String>,
     /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,
 }
 
-fields!(Node {
-    /// Returns the capabilities that the node advertises.
-    "capabilities": Capabilities => pub capabilities, pub(in crate::record) set_capabilities;
-    /// Returns the line of Flink for applications that state none, if the node runs applications.
-    "flink_line": Option<&str> => pub flink_line, pub set_flink_line;
-    /// Returns how the process protects its ports.
-    "security": SecurityStatus => pub security, pub set_security(&SecurityStatus);
-    /// Returns why the node cannot store packages and output, if it reports that.
-    "disk_problem": Option<&str> => pub disk_problem, pub set_disk_problem;
-    /// Returns why the node's jobs are less isolated than configured, if it reports that.
-    "isolation_warning": Option<&str> => pub isolation_warning, pub set_isolation_warning;
-    /// Returns the uids of the process and of its jobs, which a cluster that is not secured serves. Replicas read it too.
-    "accounts": Vec<u32> => pub accounts, pub set_accounts;
-    /// Returns what the node offers to jobs besides its slots.
-    "offer": Offer => pub offer, pub set_offer(&Offer);
-    /// Returns the labels that runs can require: `node.labels`.
-    "labels": BTreeMap<String, String> => pub labels, pub set_labels(&BTreeMap<String, String>);
-    /// Returns the public key for which dispatchers encrypt the secrets of the node's jobs.
-    "sealing_key": Option<&str> => pub sealing_key, pub set_sealing_key;
-    /// Returns the id under which a dispatcher promises not to evict jobs. Only one process at a time has it.
-    "witness_id": Option<&str> => pub witness_id, pub set_witness_id;
-    /// Returns the process's reconcilers that keep failing, each with the time at which that began.
-    "failing_reconcilers": BTreeMap<String, u64> => pub failing_reconcilers, pub(crate) set_failing_reconcilers(&BTreeMap<String, u64>);
-    /// Returns the kinds of requests that an overloaded dispatcher is rejecting, such as `submissions, lists`.
-    "rejected_work": Option<&str> => pub rejected_work, pub(crate) set_rejected_work;
-    /// Returns what the process has found wrong with itself: a line for each [`super::fault::Fault`].
-    "faults": BTreeMap<String, String> => pub faults, pub set_faults(&BTreeMap<String, String>);
-    /// Returns the process's values of the config keys that act on the whole cluster.
-    "settings": Settings => pub settings, pub set_settings(&Settings);
-    /// `https` if the REST API uses TLS. `rest_address` has no scheme.
-    "rest_scheme": Option<&str> => rest_scheme, set_rest_scheme;
-});
+impl Record for Node {}
 
 impl Node {
     /// The label that names a node's zone: the nodes that can fail together.
@@ -136,7 +160,7 @@ impl Node {
 
     /// Returns the base URL of a dispatcher's REST API, `http[s]://HOST:PORT[/PREFIX]`.
     pub fn rest_url(&self) -> Option<String> {
-        let scheme = self.rest_scheme().filter(|scheme| *scheme == "https").unwrap_or("http");
+        let scheme = self.rest_scheme.as_deref().filter(|scheme| *scheme == "https").unwrap_or("http");
         self.rest_address.as_ref().map(|address| format!("{scheme}://{address}"))
     }
 
@@ -144,7 +168,7 @@ impl Node {
     pub fn set_rest_url(&mut self, url: &str) {
         let (scheme, address) = syntax::address::split_scheme(url).unwrap_or(("http", url));
         self.rest_address = Some(address.to_owned());
-        self.set_rest_scheme((scheme == "https").then_some(scheme));
+        self.rest_scheme = (scheme == "https").then(|| scheme.to_owned());
     }
 }
 
@@ -154,16 +178,18 @@ pub struct NodeDrain {
     /// When the drain was requested.
     #[serde(default)]
     pub since_ms: u64,
+    /// True if the node keeps the jobs that it has.
+    #[serde(rename = "cordon", default, skip_serializing_if = "is_default")]
+    pub is_cordon: bool,
+    /// Until when batch jobs may stay, in Unix milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deadline_ms: Option<u64>,
+    /// The same in steady time, which decides.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub steady_deadline_ms: Option<u64>,
     /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,
 }
 
-fields!(NodeDrain {
-    /// True if the node keeps the jobs that it has.
-    "cordon": bool => pub is_cordon, pub(crate) set_cordon;
-    /// Returns until when batch jobs may stay, in Unix milliseconds.
-    "deadline_ms": Option<u64> => pub deadline_ms, pub(crate) set_deadline_ms;
-    /// The same in steady time, which decides.
-    "steady_deadline_ms": Option<u64> => pub(crate) steady_deadline_ms, pub(crate) set_steady_deadline_ms;
-});
+impl Record for NodeDrain {}

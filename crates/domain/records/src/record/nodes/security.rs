@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::stored::UnknownFields;
+
 /// How a process protects its ports. Dispatchers and nodes keep it in their record; a replica sends it with its
 /// status. The default describes a process without TLS.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,6 +32,9 @@ pub struct SecurityStatus {
     /// For a replica, the replaced replicas that have connected to it in the last ten minutes, as `NAME on HOST`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub replaced_hosts: Vec<String>,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub extra: UnknownFields,
 }
 
 #[cfg(test)]
@@ -42,11 +47,11 @@ mod tests {
     #[test]
     fn the_stored_form_is_read_and_written() {
         let stored: Node = from_bytes(include_bytes!("../../../testdata/node-with-security.json")).unwrap();
-        let (status, mut node) = (stored.security(), stored.clone());
+        let (status, mut node) = (stored.security.clone(), stored.clone());
         assert!(status.secured && status.certificate_expires == Some(1_830_000_000));
-        node.set_security(&SecurityStatus::default());
-        assert!(node.extra.is_empty());
-        node.set_security(&status);
+        node.security = SecurityStatus::default();
+        assert!(serde_json::json!(node).get("security").is_none());
+        node.security = status;
         assert_eq!(node, stored);
     }
 }

@@ -1,12 +1,12 @@
 //! Defines `/node-seen/<node>`: what the cluster remembers of a process after its registration is gone.
 
-use kv_client::Extra;
+use kv_client::{Extra, Record};
 use kv_types::LeaseId;
 use serde::{Deserialize, Serialize};
 
 use super::node::{Node, Role};
 use super::settings::Settings;
-use crate::record::fields::fields;
+use crate::stored::is_default;
 
 /// The last registration under a node name. [`crate::nodes::departed`] describes its life cycle.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +36,9 @@ pub struct NodeSeen {
     /// Set if the process has left its name to the next one on its work directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) reservation: Option<Reservation>,
+    /// The process's settings that decide what is deleted. They stay in effect while it restarts.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub settings: Settings,
     /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,
@@ -50,10 +53,7 @@ pub(crate) struct Reservation {
     pub extra: Extra,
 }
 
-fields!(NodeSeen {
-    /// Returns the process's settings that decide what is deleted. They stay in effect while it restarts.
-    "settings": Settings => pub settings, set_settings(&Settings);
-});
+impl Record for NodeSeen {}
 
 impl NodeSeen {
     pub(crate) fn reserved(&self, work_dir: String, lease: LeaseId) -> Self {
@@ -61,7 +61,7 @@ impl NodeSeen {
     }
 
     pub(crate) fn of(node: &Node) -> Self {
-        let mut seen = Self {
+        Self {
             roles: node.roles.clone(),
             boot: node.boot.clone(),
             rest_address: node.rest_address.clone(),
@@ -71,9 +71,8 @@ impl NodeSeen {
             stopped: false,
             left_at_ms: None,
             reservation: None,
+            settings: node.settings.clone().of_deletions(),
             extra: Extra::default(),
-        };
-        seen.set_settings(&node.settings().of_deletions());
-        seen
+        }
     }
 }

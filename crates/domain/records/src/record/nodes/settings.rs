@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::stored::UnknownFields;
+
 /// The cluster-wide settings of one process. Dispatchers and nodes keep them in their record; a replica sends them with
 /// its status.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -13,6 +15,9 @@ pub struct Settings {
     pub values: BTreeMap<String, String>,
     /// For the keys that decide what is deleted, a number that is larger for a value that deletes less.
     pub caution: BTreeMap<String, u64>,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub extra: UnknownFields,
 }
 
 impl Settings {

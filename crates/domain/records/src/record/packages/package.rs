@@ -1,10 +1,11 @@
 //! Defines `/icp/unit/<name>/<version>`: the cluster-wide record of a package.
 
-use kv_client::Extra;
+use kv_client::{Extra, Record};
 use serde::{Deserialize, Serialize};
 
 use crate::record::NodeRef;
-use crate::record::fields::fields;
+use crate::record::owned::{Ownership, impl_owned};
+use crate::stored::is_default;
 
 /// The state of a package in the cluster. Once it is PURGING, the package never becomes READY again.
 #[derive(
@@ -110,19 +111,26 @@ pub struct Package {
     /// package's directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
+    /// The creator and the team.
+    #[serde(flatten)]
+    pub ownership: Ownership,
+    /// True if the manifest says which files are executable and which directories are empty, even if none is. False for
+    /// a package from a source without that information: a multipart body, or an earlier release.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub records_modes: bool,
+    /// True for a job's local file that more than one submission has sent.
+    #[serde(rename = "reused", default, skip_serializing_if = "is_default")]
+    pub is_reused: bool,
+    /// True if the targets were the nodes that were alive, and not a user's choice. Releases up to 0.5.0 did not record it.
+    #[serde(rename = "for_all_nodes", default, skip_serializing_if = "is_default")]
+    pub is_for_all_nodes: bool,
+    /// True for a removal that a missing record has caused, and no user. Nodes then keep the files for a restore.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub keeps_files: bool,
     /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,
 }
 
-fields!(Package with Creator {
-    /// True if the manifest says which files are executable and which directories are empty, even if none is. False for
-    /// a package from a source without that information: a multipart body, or an earlier release.
-    "records_modes": bool => pub records_modes, pub(crate) set_records_modes;
-    /// True for a job's local file that more than one submission has sent.
-    "reused": bool => pub is_reused, pub(crate) set_reused;
-    /// True if the targets were the nodes that were alive, and not a user's choice. Releases up to 0.5.0 did not record it.
-    "for_all_nodes": bool => pub(crate) is_for_all_nodes, pub(crate) set_for_all_nodes;
-    /// True for a removal that a missing record has caused, and no user. Nodes then keep the files for a restore.
-    "keeps_files": bool => pub keeps_files, pub(crate) set_keeps_files;
-});
+impl Record for Package {}
+impl_owned!(Package);

@@ -4,7 +4,7 @@ use kv_client::{Extra, Record};
 use serde::{Deserialize, Serialize};
 
 use crate::names::{PackageId, TriggerId};
-use crate::record::fields::fields;
+use crate::record::owned::{Ownership, impl_owned};
 
 /// `/icp/pin/<name>/<version>/<job>`: lets an admitted job start and restart on a package, even during a safe removal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,12 +29,16 @@ impl Record for Pin {}
 pub struct NameHolder {
     /// The name in its exact spelling.
     pub name: String,
+    /// The creator and the team.
+    #[serde(flatten)]
+    pub ownership: Ownership,
     /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,
 }
 
-fields!(NameHolder with Creator {});
+impl Record for NameHolder {}
+impl_owned!(NameHolder);
 
 /// The outcome of a package request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,9 +94,13 @@ pub struct Jar {
     /// The entry classes in the JAR's manifest.
     #[serde(default)]
     pub entry_classes: Vec<String>,
+    /// The creator and the team.
+    #[serde(flatten)]
+    pub ownership: Ownership,
     /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,
 }
 
-fields!(Jar with Creator {});
+impl Record for Jar {}
+impl_owned!(Jar);

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::record::StatedRequest;
+use crate::stored::UnknownFields;
 
 /// The code of a run, as it was at admission.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -19,6 +20,10 @@ pub struct RunCode {
     /// The packages on the class path, and then those of the run's files.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub packages: Vec<PackageCode>,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    #[schema(ignore)]
+    pub extra: UnknownFields,
 }
 
 /// The JAR or script of a run.
@@ -29,6 +34,10 @@ pub struct JarCode {
     pub name: Option<String>,
     /// The BLAKE3 digest of the file, as `b3sum` prints it.
     pub digest: String,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    #[schema(ignore)]
+    pub extra: UnknownFields,
 }
 
 /// A package of a run.
@@ -41,13 +50,17 @@ pub struct PackageCode {
     /// The BLAKE3 digest of the package's manifest, as in the package's status.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<String>,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    #[schema(ignore)]
+    pub extra: UnknownFields,
 }
 
 impl RunCode {
     /// Returns what a request alone says about its code. Releases up to 0.6.0 recorded no more.
     pub fn of_request(stated: &StatedRequest) -> Option<Self> {
-        let jar = JarCode { name: None, digest: stated.jar_digest.clone()? };
-        Some(Self { jar: Some(jar), packages: Vec::new() })
+        let jar = JarCode { name: None, digest: stated.jar_digest.clone()?, extra: Default::default() };
+        Some(Self { jar: Some(jar), ..Self::default() })
     }
 
     /// Returns the name and the digest of the JAR, and then of each package.

@@ -91,13 +91,13 @@ fn quote(text: &str) -> String {
 impl Job {
     /// Returns the labels that the job's run was submitted with.
     pub fn labels(&self) -> BTreeMap<String, String> {
-        self.options().labels
+        self.options.labels.clone()
     }
 }
 
 impl Run {
     /// Returns the labels that the run was submitted with.
     pub fn labels(&self) -> BTreeMap<String, String> {
-        self.options().labels
+        self.options.labels.clone()
     }
 }

@@ -1,27 +1,29 @@
 //! Defines what a submitter states about a run beyond Flink's request.
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
-use std::ops::RangeInclusive;
+use std::fmt::{self, Display};
+use std::ops::{Deref, RangeInclusive};
+use std::sync::LazyLock;
 use std::time::Duration;
 
-use kv_client::{Extra, RecordError};
-use serde::{Deserialize, Serialize};
+use kv_client::Extra;
+use serde::de::value::MapAccessDeserializer;
+use serde::de::{Error as _, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 
 use super::labels::Labels;
 use super::quantity::{Cpus, Memory, TimeLimit};
-use crate::record::fields::unreadable;
 use crate::record::{Mode, StatedRequest};
 use crate::rejection::Rejection;
 
 /// What a submitter states about a run beyond Flink's request. A retry must state the same.
-// Each field is stored under its JSON name in the `extra` of the run, the job and the token. The functions below work
+// The run, the job and the token store each field at their top level, under its JSON name. The functions below work
 // on the JSON form, and requests, flags and files are read by `definitions`, so a new field needs only its line here.
 // Its type is one of those that `OptionKind` lists. Give it `skip_serializing_if`, which keeps the stored form of earlier
 // deployments.
 // Every user of the REST API can read these fields.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RunOptions {
     /// The run's labels: at most 16, with keys and values of 1 to 63 bytes.
@@ -54,6 +56,9 @@ pub struct RunOptions {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub files: Vec<String>,
 }
+
+/// The default of every option, by its JSON name.
+static DEFAULTS: LazyLock<Extra> = LazyLock::new(|| RunOptions::default().fields());
 
 /// The priority of a run that states none.
 const DEFAULT_PRIORITY: u32 = 50;
@@ -131,7 +136,12 @@ impl RunOptions {
 
     /// Returns the options that do not have their default, by their JSON names. A run and a job store only these.
     pub fn stated(&self) -> Extra {
-        self.differing(&Self::default())
+        if *self == Self::default() {
+            return Extra::new();
+        }
+        let mut fields = self.fields();
+        fields.retain(|name, value| DEFAULTS.get(name) != Some(&*value));
+        fields
     }
 
     /// Returns the options whose value differs in `other`.
@@ -143,13 +153,11 @@ impl RunOptions {
         self.fields().into_iter().filter(|(name, value)| other.get(name) != Some(value)).collect()
     }
 
-    pub(in crate::record) fn read(extra: &Extra) -> Result<Self, RecordError> {
-        Self::deserialize(extra).map_err(|error| {
-            // serde's error does not name the field.
-            let fails =
-                |field: &(String, Value)| Self::deserialize(Extra::from_iter([field.clone()])).is_err();
-            unreadable(&extra.clone().into_iter().find(fails).unwrap_or_default().0, &error)
-        })
+    pub(in crate::record) fn serialize_stated<S: Serializer>(
+        &self,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        self.stated().serialize(serializer)
     }
 }
 
@@ -158,5 +166,78 @@ impl From<Labels> for RunOptions {
         let mut options = Self::default();
         options.labels.extend(BTreeMap::from(labels));
         options
+    }
+}
+
+/// The options in a run's token. A token distinguishes an option that has its default from one that it does not record,
+/// as happens if its writer did not know the option.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RecordedOptions {
+    values: RunOptions,
+    /// The JSON names of the recorded options.
+    names: Vec<&'static str>,
+}
+
+impl RecordedOptions {
+    /// Records every option.
+    pub(crate) fn all(values: RunOptions) -> Self {
+        Self::of(values, &DEFAULTS)
+    }
+
+    /// Records only the options that do not have their default.
+    pub(crate) fn only_stated(values: RunOptions) -> Self {
+        let stated = values.stated();
+        Self::of(values, &stated)
+    }
+
+    fn of(values: RunOptions, recorded: &Extra) -> Self {
+        let names = DEFAULTS.keys().map(String::as_str).filter(|name| recorded.contains_key(*name));
+        Self { values, names: names.collect() }
+    }
+
+    /// True if the option with this JSON name is recorded.
+    pub(crate) fn is_recorded(&self, name: &str) -> bool {
+        self.names.contains(&name)
+    }
+}
+
+impl Deref for RecordedOptions {
+    type Target = RunOptions;
+
+    fn deref(&self) -> &RunOptions {
+        &self.values
+    }
+}
+
+impl Serialize for RecordedOptions {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut fields = self.values.fields();
+        fields.retain(|name, _| self.is_recorded(name));
+        fields.serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for RecordedOptions {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        static NAMES: LazyLock<Vec<&str>> = LazyLock::new(|| DEFAULTS.keys().map(String::as_str).collect());
+        // A flattened struct takes the fields that it names, and leaves only the others for the token's `extra`.
+        let recorded = deserializer.deserialize_struct("RunOptions", NAMES.as_slice(), OptionFields)?;
+        let values = RunOptions::deserialize(&recorded).map_err(D::Error::custom)?;
+        Ok(Self::of(values, &recorded))
+    }
+}
+
+/// Collects the options that a token has.
+struct OptionFields;
+
+impl<'de> Visitor<'de> for OptionFields {
+    type Value = Extra;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("the options of a run")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, fields: A) -> Result<Extra, A::Error> {
+        Extra::deserialize(MapAccessDeserializer::new(fields))
     }
 }

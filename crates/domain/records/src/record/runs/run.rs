@@ -7,8 +7,10 @@ use kv_types::Revision;
 use serde::{Deserialize, Serialize};
 
 use crate::names::{JobId, PackageId};
-use crate::record::RunCode;
-use crate::record::fields::{fields, is_default};
+use crate::record::jobs::wait_reason;
+use crate::record::owned::{Ownership, impl_owned};
+use crate::record::{RecordedOptions, RunCode, RunOptions, WaitReason};
+use crate::stored::{UnknownFields, is_default};
 
 /// How a job treats the savepoint it starts from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,6 +62,9 @@ pub struct StatedRequest {
     /// The packages on the class path, as the client wrote them: `NAME`, `NAME:VERSION` or `NAME:latest`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub packages: Option<Vec<String>>,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub extra: UnknownFields,
 }
 
 impl StatedRequest {
@@ -77,6 +82,16 @@ pub struct PackageRef {
     pub id: PackageId,
     /// The package's operation id.
     pub op: String,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub extra: UnknownFields,
+}
+
+impl PackageRef {
+    /// Refers to the package `id` that the operation `op` has created.
+    pub fn new(id: PackageId, op: String) -> Self {
+        Self { id, op, extra: UnknownFields::NONE }
+    }
 }
 
 /// A run's phase. Flink's clients see every phase but `Completed` as IN_PROGRESS.
@@ -103,6 +118,10 @@ pub struct FailureCause {
     pub class: String,
     /// The error message, which may have several lines.
     pub stack_trace: String,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    #[schema(ignore)]
+    pub extra: UnknownFields,
 }
 
 /// How a run ended.
@@ -135,9 +154,9 @@ pub struct Run {
     /// The number of attempts of the job, up to the run's completion.
     #[serde(default)]
     pub attempts: u32,
-    /// What the run is waiting for, as a message for users.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub waiting: Option<String>,
+    /// What the run is waiting for.
+    #[serde(flatten, with = "wait_reason")]
+    pub waiting: Option<WaitReason>,
     /// True for the internal run behind a synchronous request. Listings omit it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub hidden: bool,
@@ -149,19 +168,31 @@ pub struct Run {
     /// When the run was completed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub completed_at_ms: Option<u64>,
+    /// The creator and the team.
+    #[serde(flatten)]
+    pub ownership: Ownership,
+    /// The options that the run was submitted with.
+    #[serde(flatten, serialize_with = "RunOptions::serialize_stated")]
+    pub options: RunOptions,
+    /// The user who triggered or backfilled this run of a schedule. Its creator is the schedule's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub started_by: Option<String>,
+    /// The code that was admitted. Releases up to 0.6.0 did not record it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub code: Option<RunCode>,
+    /// True while the completed run has no lease because its job lives: see [`crate::runs::hold()`].
+    #[serde(rename = "held", default, skip_serializing_if = "is_default")]
+    pub(crate) is_held: bool,
+    /// True in an export that omits the arguments and the configuration, because its reader may not see them.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub inputs_withheld: bool,
     /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,
 }
 
-fields!(Run with Creator, Options {
-    /// Returns the user who triggered or backfilled this run of a schedule. Its creator is the schedule's.
-    "started_by": Option<&str> => pub started_by, pub(crate) set_started_by;
-    /// Returns the code that was admitted. Releases up to 0.6.0 did not record it.
-    "code": Option<RunCode> => pub code, pub(crate) set_code;
-    /// True while the completed run has no lease because its job lives: see [`crate::runs::hold()`].
-    "held": bool => pub(crate) is_held, pub(crate) set_held;
-});
+impl Record for Run {}
+impl_owned!(Run);
 
 /// `/run-owner/<triggerId>`: the dispatcher that owns the run, attached to its lease. The key's create revision is the
 /// epoch.
@@ -206,14 +237,45 @@ pub struct RunToken {
     /// The dispatcher that admitted the run. Empty in records of older writers.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub accepted_by: String,
+    /// The creator and the team.
+    #[serde(flatten)]
+    pub ownership: Ownership,
+    /// The options that the run was submitted with, as far as the token's writer knew them.
+    #[serde(flatten)]
+    pub options: RecordedOptions,
+    /// True while the token has no lease because its job lives: see [`crate::runs::hold()`].
+    #[serde(rename = "held", default, skip_serializing_if = "is_default")]
+    pub(crate) is_held: bool,
+    /// True if the token was rebuilt from its job, and so has only part of the request.
+    #[serde(rename = "rebuilt", default, skip_serializing_if = "is_default")]
+    pub(crate) is_rebuilt: bool,
+    /// True in an export that omits the arguments and the configuration, because its reader may not see them.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub inputs_withheld: bool,
     /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,
 }
 
-fields!(RunToken with Creator, Options {
-    /// True while the token has no lease because its job lives: see [`crate::runs::hold()`].
-    "held": bool => pub(crate) is_held, pub(crate) set_held;
-    /// True if the token was rebuilt from its job, and so has only part of the request.
-    "rebuilt": bool => pub(crate) is_rebuilt, pub(crate) set_rebuilt;
-});
+impl Record for RunToken {}
+impl_owned!(RunToken);
+
+impl RunToken {
+    /// Returns the token of a run that has ended at `ended_at_ms`.
+    pub(crate) fn of(run: &Run, end: TokenEnd, ended_at_ms: u64) -> Self {
+        Self {
+            stated: run.stated.clone(),
+            job: run.job.clone(),
+            end,
+            ended_at_ms,
+            accepted_at_ms: run.accepted_at_ms,
+            accepted_by: run.accepted_by.clone(),
+            ownership: run.ownership.clone(),
+            options: RecordedOptions::all(run.options.clone()),
+            is_held: false,
+            is_rebuilt: false,
+            inputs_withheld: false,
+            extra: Extra::new(),
+        }
+    }
+}

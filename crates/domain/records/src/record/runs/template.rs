@@ -2,20 +2,20 @@
 
 use std::collections::BTreeSet;
 
+use kv_client::Extra;
 use serde::{Deserialize, Serialize};
 
 use crate::names::JobId;
-use crate::record::unknown::{Unknown, keep_unknown};
 use crate::record::{Capabilities, JobSpec, PackageRef, RunOptions, StatedRequest};
+use crate::stored::Extensible;
 
 /// A validated run request, from which runs are admitted later.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(remote = "Self")]
 pub struct RunTemplate {
     /// The request as the client sent it, with the JAR's digest.
     pub stated: StatedRequest,
     /// The submitter's options.
-    pub options: RunOptions,
+    pub options: Extensible<RunOptions>,
     /// The job's specification, with every default and `latest` resolved.
     pub spec: JobSpec,
     /// The capabilities that the program requires of a node.
@@ -26,11 +26,9 @@ pub struct RunTemplate {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub jar_content: Option<String>,
     /// Fields added by newer releases, preserved on rewrite.
-    #[serde(skip)]
-    pub(crate) unknown: Unknown,
+    #[serde(flatten)]
+    pub(crate) extra: Extra,
 }
-
-keep_unknown!(RunTemplate);
 
 impl RunTemplate {
     /// Creates a template from its fields.
@@ -41,7 +39,15 @@ impl RunTemplate {
         requires: Capabilities,
         jar_name: String,
     ) -> Self {
-        Self { stated, options, spec, requires, jar_name, jar_content: None, unknown: Unknown::default() }
+        Self {
+            stated,
+            options: options.into(),
+            spec,
+            requires,
+            jar_name,
+            jar_content: None,
+            extra: Extra::new(),
+        }
     }
 
     /// Returns the packages of the JAR and of the class path.

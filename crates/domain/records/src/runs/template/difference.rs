@@ -16,6 +16,7 @@ use crate::launch::LaunchSettings;
 use crate::names::JobId;
 use crate::record::{Capability, ENV_PREFIX, RunTemplate, kebab_case};
 use crate::rejection::Rejection;
+use crate::stored::UnknownFields;
 use crate::view::View;
 
 /// The parts of a template whose fields count as fields of the run. If two have a field, the later part's value counts.
@@ -75,7 +76,7 @@ type Fields = BTreeMap<String, String>;
 /// The JAR counts by its content. A package that is named without a version has the field `run.classpath.NAME`, with the
 /// version that it was resolved to. The fields of a later release are left out.
 pub fn run_fields(run: &RunTemplate) -> BTreeMap<String, String> {
-    let mut stored = run.known_fields();
+    let mut stored = json!(without_unknown_fields(run));
     for (part, name) in IGNORED.iter().filter_map(|pointer| pointer.rsplit_once('/')) {
         if let Some(Value::Object(part)) = stored.pointer_mut(part) {
             part.remove(name);
@@ -113,6 +114,16 @@ pub fn run_fields(run: &RunTemplate) -> BTreeMap<String, String> {
         None => (field, value),
     };
     fields.into_iter().map(shorten).collect()
+}
+
+/// The values that are nested deeper keep their unknown fields, because all of them are [`IGNORED`].
+fn without_unknown_fields(run: &RunTemplate) -> RunTemplate {
+    let mut known = run.clone();
+    known.extra.clear();
+    known.stated.extra = UnknownFields::NONE;
+    known.spec.extra = UnknownFields::NONE;
+    known.options = run.options.known.clone().into();
+    known
 }
 
 fn name_in_file(stored: &str) -> String {

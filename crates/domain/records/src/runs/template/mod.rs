@@ -146,8 +146,10 @@ impl RunTemplate {
 
     /// Returns the request that admits the run, while `holder` pins its packages.
     pub(crate) fn admission(&self, trigger: TriggerId, job: JobId, holder: JobId, tick: &Tick) -> Admission {
-        let submission =
-            Submission { options: self.options.clone(), ..Submission::new(trigger, self.stated.clone()) };
+        let submission = Submission {
+            options: self.options.known.clone(),
+            ..Submission::new(trigger, self.stated.clone())
+        };
         Admission {
             jar_name: Some(self.jar_name.clone()),
             requires: self.requires.clone(),

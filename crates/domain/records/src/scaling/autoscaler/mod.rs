@@ -172,8 +172,8 @@ impl<'a> Measured<'a> {
         for (at, vertex) in vertices.iter().enumerate() {
             let is_overloaded = job.is_overloaded(at, &job.asked);
             let baseline = conditions.baselines.get(&vertex.id);
-            let judged =
-                baseline.and_then(|it| it.judged((vertex, &loads[at]), is_overloaded, conditions.now_ms));
+            let judged = baseline
+                .and_then(|it| it.clone().judged((vertex, &loads[at]), is_overloaded, conditions.now_ms));
             job.baselines.extend(judged.map(|judged| (vertex.id.clone(), judged)));
         }
         for group in &job.groups {

@@ -7,10 +7,11 @@ use kv_client::record::{from_bytes, to_bytes};
 use records::deployments::{Change, Status};
 use records::keys::JobKey;
 use records::quotas;
-use records::record::{Caps, Deployment, GenerationVerdict, Job, JobRole, JobState, UpgradeMode};
+use records::record::{Caps, Deployment, GenerationVerdict, Job, JobState, UpgradeMode};
 
 use super::model::{Config, Model};
 use super::versions::{FITS_NO_NODE, MAIN_HANGS, MAIN_THROWS, NEEDS_NINE_SLOTS, NEEDS_SAVEPOINT};
+use crate::world::assert_encodes_to;
 
 /// Returns a running deployment whose quota leaves capacity for only one more JobManager. The model starts no
 /// TaskManagers, so the job uses 1600 MiB. A check adds 1600 MiB, and an early start would add 3328 MiB.
@@ -38,9 +39,9 @@ fn a_check_fails_a_generation_before_the_job_stops() {
     ] {
         model.apply(version);
         let check = until_check(&mut model);
-        assert!(check.role() == JobRole::Check);
+        assert!(check.kind.is_check());
         // The check compares the program with a snapshot of the job that is still running.
-        assert!(check.state_check().is_some_and(|state| state.path.is_some() && !state.is_final));
+        assert!(check.state_check.as_ref().is_some_and(|state| state.path.is_some() && !state.is_final));
         model.until_status(Status::Running);
         let failure = model.record().failure.unwrap();
         assert!(failure.contains(cause), "{failure}");
@@ -58,7 +59,7 @@ fn an_early_start_that_loses_its_capacity_is_followed_by_a_check() {
         model.world.commit(model.plan()).unwrap();
         model.flink.now_ms += 11_000;
     }
-    assert!(until_check(&mut model).role() == JobRole::Check);
+    assert!(until_check(&mut model).kind.is_check());
     model.until_status(Status::Running);
     assert_eq!(model.flink.starts.len(), 1);
 }
@@ -103,7 +104,7 @@ fn a_check_never_becomes_the_job() {
     // The running job fails while the check still hangs in main(), so the deployment needs a new job.
     model.flink.end(&first, JobState::Failed);
     model.until(|model| model.job().is_some_and(|(id, _)| id != first));
-    assert!(model.job_record().role() != JobRole::Check);
+    assert!(!model.job_record().kind.is_check());
 }
 
 #[test]
@@ -162,8 +163,9 @@ fn the_stored_forms_of_a_check_are_pinned() {
     ];
     let record: Deployment = from_bytes(stored[0].as_bytes()).unwrap();
     let job: Job = from_bytes(stored[1].as_bytes()).unwrap();
-    assert_eq!([to_bytes(&record), to_bytes(&job)], stored.map(crate::world::without_hold));
-    assert!(job.role() == JobRole::Check && job.state_check().unwrap().writer_dir.is_some());
+    assert_encodes_to(&record, stored[0]);
+    assert_encodes_to(&job, stored[1]);
+    assert!(job.kind.is_check() && job.state_check.as_ref().unwrap().writer_dir.is_some());
 }
 
 /// Up to release 0.3.0 a deployment had the rights of the user who applied it. A *migrated* one has its owner's rights.
@@ -173,5 +175,8 @@ fn the_stored_form_of_a_migrated_deployment_is_pinned() {
     let record: Deployment = from_bytes(stored).unwrap();
     let json = |bytes: &[u8]| serde_json::from_slice::<serde_json::Value>(bytes).unwrap();
     assert_eq!(json(&to_bytes(&record)), json(stored));
-    assert!(record.extra.contains_key("kept_packages") && record.generations[0].run.jar_content.is_some());
+    assert!(
+        serde_json::json!(record).get("kept_packages").is_some()
+            && record.generations[0].run.jar_content.is_some()
+    );
 }

@@ -237,7 +237,9 @@ fn the_stored_form_of_the_timers_is_pinned() {
     model.restore(&model.world.view());
     model.until_status(Status::Running);
     let fields = ["timers", "job_ends", "restored_at_revision"];
-    let written = serde_json::Value::from_iter(fields.map(|name| (name, model.record().extra[name].clone())));
+    let written = serde_json::Value::from_iter(
+        fields.map(|name| (name, serde_json::json!(model.record())[name].clone())),
+    );
     let stored = include_str!("../../../testdata/deployment-timers.json");
     let mut stored: serde_json::Value = serde_json::from_str(stored).unwrap();
     // The revision counts the model's writes, and is no part of the form.

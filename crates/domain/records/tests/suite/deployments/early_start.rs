@@ -5,7 +5,7 @@
 use records::deployments::{Change, Status};
 use records::keys::{FlinkApplicationKey, JobKey};
 use records::quotas;
-use records::record::{Caps, Hold, Job, JobRole, JobState, UpgradeMode};
+use records::record::{Caps, Hold, Job, JobState, UpgradeMode};
 
 use super::model::{Config, Model};
 use super::versions::{MAIN_HANGS, MAIN_THROWS};
@@ -27,8 +27,8 @@ fn the_old_job_stops_once_the_new_one_is_ready_and_the_new_one_starts_after_it_e
         model.apply("v2");
         model.until(|model| next_job(model).is_some_and(|job| job.hold() == Some(Hold::Ready)));
         // The new job is ready, and the old one has not been asked to stop yet.
-        assert!(model.job_record().snapshots().requests.is_empty() && model.flink.starts.len() == 1);
-        model.until(|model| model.job().is_some_and(|(id, job)| id != old && !job.role().holds_job_back()));
+        assert!(model.job_record().snapshots.requests.is_empty() && model.flink.starts.len() == 1);
+        model.until(|model| model.job().is_some_and(|(id, job)| id != old && !job.kind.holds_job_back()));
         // This key exists for as long as a process of the old application may run.
         assert!(model.world.view().get(&FlinkApplicationKey::new(&old)).unwrap().is_none());
         assert_eq!(model.job_record().spec.savepoint_path.is_none(), mode == UpgradeMode::Stateless);
@@ -69,7 +69,7 @@ fn the_old_job_stops_first_if_early_start_is_disabled_or_lacks_capacity() {
         model.until(|model| {
             // Nothing starts early. Only a check may run, and only if capacity is what is lacking.
             if let Some(job) = next_job(model) {
-                assert!(job.role() == JobRole::Check && lacks_capacity);
+                assert!(job.kind.is_check() && lacks_capacity);
             }
             model.record().status() == Status::Running
         });

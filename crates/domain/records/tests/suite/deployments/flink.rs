@@ -207,7 +207,7 @@ impl Flink {
             .map_or_else(|| format!("runs/{id}"), |name| format!("deployments/{name}"));
         let is_visible = |path: &str| {
             let shows = |directory: &String| Path::new(path).starts_with(format!("file:/state/{directory}"));
-            !is_sandboxed || shows(&own) || record.readable_state().iter().any(shows)
+            !is_sandboxed || shows(&own) || record.readable_state.iter().any(shows)
         };
         if origin.as_ref().is_some_and(|path| !self.files.contains_key(path) || !is_visible(path)) {
             return Err("Cannot find checkpoint or savepoint file".into());

@@ -30,6 +30,7 @@ use records::record::{Deployment, Job, JobState, UpgradeMode};
 
 use self::model::{Model, key};
 use self::versions::{CANNOT_RESTORE, KEEPS_RESTARTING};
+use crate::world::assert_encodes_to;
 
 fn verdicts(model: &Model) -> Vec<&'static str> {
     let record = model.record();
@@ -71,12 +72,16 @@ fn a_rollback_avoids_the_node_of_the_failed_generation() {
         model.apply(version);
         model.until_status(Status::RollingBack);
         model.until_status(Status::Running);
-        assert_eq!(model.job_record().extra["failed_on"], serde_json::json!([model.node.me]), "{version}");
+        assert_eq!(
+            serde_json::json!(model.job_record())["failed_on"],
+            serde_json::json!([model.node.me]),
+            "{version}"
+        );
     }
     model.apply("v2");
     // Generations 2 and 3 have failed, so `v2` is generation 4.
     model.until(|model| model.record().stable == Some(4));
-    assert!(!model.job_record().extra.contains_key("failed_on"));
+    assert!(serde_json::json!(model.job_record()).get("failed_on").is_none());
 }
 
 #[test]
@@ -150,12 +155,13 @@ fn the_stored_forms_are_pinned() {
         (from_bytes(stored[0].as_bytes()).unwrap(), from_bytes(stored[1].as_bytes()).unwrap());
     // The stored form predates these two fields.
     let newer_fields = r#","savepoint-format":null,"restore-timeout":null"#;
-    let written = [to_bytes(&record), to_bytes(&job)]
-        .map(|bytes| String::from_utf8_lossy(&bytes).replace(newer_fields, ""));
-    assert_eq!(written, stored.map(str::trim_end));
+    let written = String::from_utf8_lossy(&to_bytes(&record)).replace(newer_fields, "");
+    let json = |text: &str| serde_json::from_str::<serde_json::Value>(text).unwrap();
+    assert_eq!(json(&written), json(stored[0]));
+    assert_encodes_to(&job, stored[1]);
     assert_eq!(record.status(), Status::Running);
     assert_eq!(record.stable, Some(2));
-    assert_eq!(job.snapshots().latest().unwrap().path.as_ref(), Some(&record.savepoints[0].path));
+    assert_eq!(job.snapshots.latest().unwrap().path.as_ref(), Some(&record.savepoints[0].path));
 }
 
 #[test]
@@ -166,8 +172,9 @@ fn newer_fields_are_pinned_and_survive_a_rewrite_by_the_first_release() {
     ];
     let (record, job): (Deployment, Job) =
         (from_bytes(stored[0].as_bytes()).unwrap(), from_bytes(stored[1].as_bytes()).unwrap());
-    assert_eq!([to_bytes(&record), to_bytes(&job)], stored.map(crate::world::without_hold));
-    assert!(job.keeps_state() && job.has_native_savepoints() && job.tracking().backend.is_some());
+    assert_encodes_to(&record, stored[0]);
+    assert_encodes_to(&job, stored[1]);
+    assert!(job.keeps_state() && job.has_native_savepoints() && job.tracking.backend.is_some());
 
     // The first release drops the fields of the policy that it does not know.
     let mut rewritten: serde_json::Value = serde_json::from_str(stored[0]).unwrap();

@@ -131,8 +131,8 @@ fn flink_node(world: &World, flink_versions: &[&str], config: Config) -> Proc {
     record.flink = Some("flink:8081".into());
     offer.memory_bytes = 8 << 30;
     record.advertise(capabilities);
-    record.set_offer(&offer);
-    record.set_flink_line(flink_versions.first().copied());
+    record.offer = offer;
+    record.flink_line = flink_versions.first().copied().map(str::to_owned);
     world.must(|view| nodes::update(view, &process.me, &record));
     process
 }
@@ -253,7 +253,7 @@ impl Model {
             me.clone(),
             *lease,
         );
-        request.submission.options = run.options;
+        request.submission.options = run.options.known;
         self.world.must(|view| admit_run(view, &request));
         self.single = Some(id.clone());
     }

@@ -2,9 +2,9 @@
 //! every decision about state to the same functions of `records`.
 
 use records::applications;
-use records::jobs::{self, Drive, Ending, MainFailed, Observed, Release, Restart, WaitCause};
+use records::jobs::{self, Drive, Ending, MainFailed, Observed, Release, Restart};
 use records::keys::{JobCancelKey, JobKey, JobOwnerKey};
-use records::record::{Exit, Hold, Job, JobRole, JobState, SnapshotAction, Usage};
+use records::record::{Exit, Hold, Job, JobState, SnapshotAction, Usage, WaitReason};
 use records::{JobId, deployments, packages, testing};
 
 use super::flink::FlinkJob;
@@ -50,7 +50,7 @@ impl Model {
                 MAIN_THROWS => end(JobState::Failed),
                 MAIN_HANGS => {}
                 // A check reports what main() needs, and finishes.
-                _ if owned.job.role() == JobRole::Check => {
+                _ if owned.job.kind.is_check() => {
                     let slots = if version == NEEDS_NINE_SLOTS { 9 } else { 0 };
                     self.on_node().must(|view| {
                         applications::report(view, &owned.id, epoch, |application| {
@@ -97,7 +97,7 @@ impl Model {
 
     /// Takes the next step of the scheduler or of the job's owner: one transaction, or one request to Flink.
     pub(crate) fn owner_step(&mut self) {
-        let job = self.job().filter(|(_, job)| !job.state.is_terminal() && !job.role().holds_job_back());
+        let job = self.job().filter(|(_, job)| !job.state.is_terminal() && !job.kind.holds_job_back());
         let Some((id, job)) = job else { return };
         let Some(epoch) = self.epoch_or_place(&id, &job) else { return };
         let is_cancelled = self.world.view().get(&JobCancelKey::new(&id)).unwrap().is_some();
@@ -153,7 +153,7 @@ impl Model {
             job.attempts.last().is_some_and(|last| last.job_manager.as_ref() != Some(&job_manager));
         if let Some(other) = self.flink.live().first() {
             // Another job is still running. Cancel it if it is an earlier job of this deployment.
-            let is_known = job.membership().unwrap().unconfirmed.contains(other);
+            let is_known = job.membership.as_ref().unwrap().unconfirmed.contains(other);
             if is_known || deployments::sibling(id, other.as_str()) == Some(deployments::Sibling::Earlier) {
                 self.flink.end(other, JobState::Canceled);
             }
@@ -213,18 +213,20 @@ impl Model {
         let Owned { id, job, epoch } = owned;
         let is_restoring = self.flink.now_ms < live.restoring_until_ms;
         let crashes = live.version == KEEPS_RESTARTING;
-        let cause =
-            if crashes { Some(WaitCause::FlinkRestart) } else { is_restoring.then_some(WaitCause::Restore) };
-        let waiting = cause.map(|cause| cause.describe("it crashes"));
+        let waiting = if crashes {
+            Some(WaitReason::flink_restart("it crashes"))
+        } else {
+            is_restoring.then(WaitReason::restore)
+        };
         self.on_node()
-            .must(|view| jobs::report_health_at(view, id, *epoch, crashes, waiting.as_deref(), NOW_MS));
-        if job.tracking().backend.is_none() {
+            .must(|view| jobs::report_health_at(view, id, *epoch, crashes, waiting.as_ref(), NOW_MS));
+        if job.tracking.backend.is_none() {
             self.observe(owned, Observed::Settings(self.flink.settings()));
         }
-        let pending = job.snapshots().pending().cloned();
+        let pending = job.snapshots.pending().cloned();
         if pending.as_ref().is_none_or(|request| !request.started) {
             let observed = self.observe(owned, Observed::Running(self.flink.cached_report(id)));
-            let runs_on_wrong_state = observed.tracking().rejection.is_some();
+            let runs_on_wrong_state = observed.tracking.rejection.is_some();
             if runs_on_wrong_state {
                 return self.flink.end(id, JobState::Canceled);
             }
@@ -236,7 +238,7 @@ impl Model {
         }
         if let Some(result) = live.operations.get(&request.flink_trigger()) {
             let seen = Observed::Completed(request.number, result.clone(), self.flink.fresh_report(id));
-            let reported = self.observe(owned, seen).snapshots().requests.pop().unwrap().savepoint;
+            let reported = self.observe(owned, seen).snapshots.requests.pop().unwrap().savepoint;
             if let Some(path) = reported
                 && request.action == SnapshotAction::Savepoint
             {
@@ -295,10 +297,10 @@ impl Model {
     fn finish(&mut self, owned: &Owned, state: JobState, exit: Exit) {
         let Owned { id, job, .. } = owned;
         match self.flink.jobs.get(id).filter(|ended| !ended.is_down && !ended.is_result_only) {
-            _ if job.snapshots().confirmed => {}
+            _ if job.snapshots.confirmed => {}
             Some(ended) => {
                 let stop =
-                    job.snapshots().pending().and_then(|stop| ended.operations.get(&stop.flink_trigger()));
+                    job.snapshots.pending().and_then(|stop| ended.operations.get(&stop.flink_trigger()));
                 if let Some(Ok(path)) = stop
                     && job.has_unsettled_stop()
                     && !job.must_verify_savepoints()
@@ -307,7 +309,7 @@ impl Model {
                     return;
                 }
                 let report = self.flink.fresh_report(id);
-                if job.snapshots().interval_ms.is_none() && report.has_triggered {
+                if job.snapshots.interval_ms.is_none() && report.has_triggered {
                     self.observe(owned, Observed::Settings(self.flink.settings()));
                 }
                 let state = ended.ended.unwrap();

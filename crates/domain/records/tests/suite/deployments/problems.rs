@@ -1,16 +1,17 @@
 //! Tests the problems that a deployment reports once its job has been healthy: stalled checkpoints, restart loops,
 //! outages and failing savepoints.
 
-use kv_client::record::{from_bytes, to_bytes};
+use kv_client::record::from_bytes;
 use records::deployments::{Change, DeploymentHealth, Status};
 use records::jobs::report_problems;
 use records::keys::JobOwnerKey;
 use records::record::{Deployment, Job, JobState, Problem, ProblemKind, UpgradeMode};
 
 use super::model::{Config, Model};
+use crate::world::assert_encodes_to;
 
 fn kinds(model: &Model) -> Vec<ProblemKind> {
-    model.record().problems().iter().map(|problem| problem.kind).collect()
+    model.record().problems().iter().map(|problem| *problem.kind).collect()
 }
 
 /// Records problems as the owner of the deployment's job does, if there is one.
@@ -70,7 +71,7 @@ fn a_stalled_job_restarts_from_its_checkpoint_and_stays_unhealthy_until_it_compl
         // At 110 s the limit of two minutes has not passed. At 150 s it has.
         model.step_secs(110);
         assert_eq!(model.flink.starts.len(), 1);
-        let checkpoint = model.job_record().snapshots().checkpoint.unwrap().path.unwrap();
+        let checkpoint = model.job_record().snapshots.checkpoint.unwrap().path.unwrap();
         model.step_secs(40);
         assert_eq!(model.flink.starts.len(), 2);
         assert_eq!(model.last_start(), ("v1", model.flink.files[&checkpoint]));
@@ -195,8 +196,9 @@ fn the_stored_forms_of_problems_are_pinned() {
     ];
     let record: Deployment = from_bytes(stored[0].as_bytes()).unwrap();
     let job: Job = from_bytes(stored[1].as_bytes()).unwrap();
-    assert_eq!([to_bytes(&record), to_bytes(&job)], stored.map(crate::world::without_hold));
+    assert_encodes_to(&record, stored[0]);
+    assert_encodes_to(&job, stored[1]);
     assert_eq!(record.health(), DeploymentHealth::Unhealthy);
-    assert_eq!(record.problems(), job.problems().as_slice());
+    assert_eq!(record.problems(), job.problems.as_slice());
     assert_eq!(record.policy.restart_after_stall, "1m".parse().ok());
 }

@@ -103,7 +103,7 @@ fn restoring_state_is_limited_by_restore_timeout_and_not_by_health_timeout() {
 
 #[test]
 fn a_generation_keeps_the_flink_version_that_it_was_created_with() {
-    let version = |model: &Model| model.job_record().options().flink_version.unwrap();
+    let version = |model: &Model| model.job_record().options.flink_version.unwrap();
     let mut model = Model::running_with(Config { mode: UpgradeMode::LastState, ..Config::application() });
     // The node restarts with Flink 2.3 as its default.
     model.flink_versions = vec!["2.3", "1.20"];

@@ -46,14 +46,14 @@ fn to_check(view: &View, request: &ChangeRequest) -> Option<NextState> {
 
 /// Returns the directories that the current job may read besides its own.
 fn readable(model: &Model) -> Vec<String> {
-    Vec::from_iter(model.job_record().readable_state())
+    Vec::from_iter(model.job_record().readable_state.clone())
 }
 
 /// Starts a single run, and lets a new deployment adopt its job. Returns that job's id too.
 fn with_adopted_application(mode: UpgradeMode, holds_jobs: bool) -> (Model, JobId) {
     let (mut model, id) = (sandboxed(mode, holds_jobs), JobId::from_random(u128::MAX));
     model.submit_single("v1", &id);
-    model.until(|model| model.job().is_some_and(|(_, job)| job.snapshots().checkpoint.is_some()));
+    model.until(|model| model.job().is_some_and(|(_, job)| job.snapshots.checkpoint.is_some()));
     model.request_from(change_to(&model, "v1"), StartFrom::Adopt(id.clone())).unwrap();
     model.until_status(Status::Running);
     (model, id)

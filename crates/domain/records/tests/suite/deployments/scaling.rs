@@ -1,6 +1,6 @@
 //! Tests when a deployment allows its job to rescale, and that later jobs inherit the scaled parallelism.
 
-use kv_client::record::{from_bytes, to_bytes};
+use kv_client::record::from_bytes;
 use records::deployments::{Change, Status};
 use records::keys::JobOwnerKey;
 use records::progress::VertexReading;
@@ -10,6 +10,7 @@ use records::{JobId, Plan, Rejection, View, quotas};
 
 use super::model::{Config, Model};
 use super::versions::{CANNOT_RESTORE, MAIN_HANGS};
+use crate::world::assert_encodes_to;
 
 fn autoscale(mode: AutoscaleMode) -> Option<Autoscale> {
     let mut policy = Autoscale::default();
@@ -40,7 +41,7 @@ fn scale_to(model: &mut Model, parallelism: u32) {
     let vertex = VertexReading { id, name, parallelism: 1, max_parallelism: 128, ..VertexReading::default() };
     let request = RescaleRequest { parallelism, ..RescaleRequest::default() };
     let granted = Proposal::requested(vec![vertex], &Default::default(), &request);
-    let known = model.job_record().scaling();
+    let known = model.job_record().scaling.clone();
     let (follows, now_ms) = (known.status.last_number(), model.flink.now_ms);
     let decision = Decision { granted, shortage: None, request: known.request, follows, now_ms };
     // A retry after a lost response.
@@ -65,7 +66,7 @@ fn next_start(model: &mut Model) -> Inherited {
     model.until(|model| model.job().is_some_and(|(id, _)| Some(id) != before));
     let (_, job) = model.job().unwrap();
     Inherited {
-        parallelism: job.scaling().status.parallelism.get("a").copied(),
+        parallelism: job.scaling.status.parallelism.get("a").copied(),
         slots: job.application().unwrap().slots,
     }
 }
@@ -182,7 +183,7 @@ fn a_job_that_would_lose_state_is_not_rescaled() {
     scale_to(&mut model, 3);
     let ((id, job), request) =
         (model.job().unwrap(), RescaleRequest { parallelism: 2, ..Default::default() });
-    assert_eq!(job.scaling().status, Default::default());
+    assert_eq!(job.scaling.status, Default::default());
     let rejection = scaling::request_rescale(&model.world.view(), &id, &request).err().unwrap();
     assert!(rejection.text.ends_with("the job takes no checkpoints"), "{rejection}");
 }
@@ -213,7 +214,7 @@ fn task_managers_are_granted_within_the_quota_and_the_free_capacity() {
         model.world.commit(model.plan()).unwrap();
         let (_, job) = model.job().unwrap();
         assert_eq!(job.application().unwrap().slots, slots);
-        assert!(job.scaling().shortage.unwrap().contains(shortage), "{:?}", job.scaling());
+        assert!(job.scaling.shortage.as_ref().unwrap().contains(shortage), "{:?}", job.scaling);
         set_quota(&model, "1TiB");
     }
 }
@@ -226,9 +227,10 @@ fn the_stored_forms_of_scaling_are_pinned() {
     ];
     let record: Deployment = from_bytes(stored[0].as_bytes()).unwrap();
     let job: Job = from_bytes(stored[1].as_bytes()).unwrap();
-    assert_eq!([to_bytes(&record), to_bytes(&job)], stored.map(crate::world::without_hold));
-    assert_eq!(record.policy.autoscale, job.scaling().policy);
-    assert_eq!(record.scaling().parallelism, job.scaling().status.parallelism);
+    assert_encodes_to(&record, stored[0]);
+    assert_encodes_to(&job, stored[1]);
+    assert_eq!(record.policy.autoscale, job.scaling.policy);
+    assert_eq!(record.scaling().parallelism, job.scaling.status.parallelism);
     assert_eq!(job.application().unwrap().slots, record.scaling().slots);
     let baseline = include_str!("../../../testdata/baseline.json").trim_end();
     assert_eq!(

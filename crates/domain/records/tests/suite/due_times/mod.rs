@@ -10,7 +10,7 @@ pub(crate) mod model;
 mod naive;
 
 use kv_client::TypedKey as _;
-use kv_client::record::{from_bytes, to_bytes};
+use kv_client::record::from_bytes;
 use kv_types::{Op, Txn};
 use proptest::collection::vec;
 use proptest::test_runner::{Config, RngSeed, TestRunner};
@@ -21,7 +21,7 @@ use records::schedules::{ScheduleChange, ScheduleStatus, mark_all_restored};
 use records::{Class, Plan, Rejection};
 
 use self::model::{MINUTE, Model, START, key};
-use crate::world::FullChecks;
+use crate::world::{FullChecks, assert_encodes_to};
 
 fn backfill(from: &str, to: &str) -> ScheduleChange {
     ledger::backfill(from, to, Default::default(), None)
@@ -44,7 +44,7 @@ fn a_run_has_its_due_time_in_its_id_arguments_and_environment() {
     model.run_at_minute(60);
     let (_, job) = model.live().remove(0);
     assert_eq!(job.trigger.as_str(), "s-20270101T010000Z");
-    assert_eq!(job.options().labels["schedule"].as_str(), "s");
+    assert_eq!(job.options.labels["schedule"].as_str(), "s");
     assert_eq!(job.spec.args, ["2026-12-31", "t=2027-01-01T01:00:00Z,1798765200"]);
     assert_eq!(job.spec.configuration[&format!("{ENV_PREFIX}JOB_SCHEDULED_TIME")], "2027-01-01T01:00:00Z");
 }
@@ -343,7 +343,7 @@ fn the_stored_form_is_pinned() {
     let stored = include_str!("../../../testdata/schedule-with-ledger.json").trim_end();
     let record: Schedule = from_bytes(stored.as_bytes()).unwrap();
     assert_eq!(&record, &model.record());
-    assert_eq!(to_bytes(&record), stored);
+    assert_encodes_to(&record, stored);
 }
 
 /// A planner's *scope* is the set of records that are loaded for it, and is chosen from the schedule's record. If that

@@ -21,7 +21,7 @@ const MARGIN_MS: u64 = 3_000;
 
 fn fence(of: &Proc) -> Fence {
     let mut fence = Fence::leased(of.lease, TTL_MS, MARGIN_MS);
-    fence.witnesses = vec![Witness { id: "d/1".into(), url: "http://d".into() }];
+    fence.witnesses = vec![Witness { id: "d/1".into(), url: "http://d".into(), extra: Default::default() }];
     fence.outage_ms = 60_000;
     fence
 }
@@ -85,7 +85,8 @@ fn a_stranded_job_counts_as_waiting_until_its_node_is_declared_dead() {
 fn witnesses_need_not_promise_in_the_same_round() {
     let lease = 1;
     let mut fence = Fence::leased(lease, TTL_MS, MARGIN_MS);
-    fence.witnesses = ["a", "b"].map(|id| Witness { id: id.into(), url: id.into() }).into();
+    fence.witnesses =
+        ["a", "b"].map(|id| Witness { id: id.into(), url: id.into(), extra: Default::default() }).into();
     fence.outage_ms = 60_000;
     let mut permit = Permit::new(fence, 0);
     // The deadline is 12 s (the TTL less the margin) after the older of the two witnesses' latest promises.
@@ -104,7 +105,7 @@ fn a_departed_witness_is_kept_for_ten_minutes_if_all_others_are_on_the_nodes_own
     let mut chosen = |hosts: &str, now_ms| {
         let dispatcher = |host| {
             let mut record = node(&[Role::Dispatcher], 0, host);
-            record.set_witness_id(Some(host));
+            record.witness_id = Some(host.to_owned());
             record.set_rest_url(host);
             record
         };
@@ -190,6 +191,7 @@ fn a_cordon_moves_no_job_and_a_drain_deadline_lets_batch_jobs_stay_until_then() 
     let batch = cluster.world.view().get(&JobKey::new(&job(1))).unwrap().unwrap().value;
     let mut on_flink = batch.clone();
     on_flink.spec.engine = records::record::Engine::Flink;
+    on_flink.kind = records::record::JobKind::SessionJob;
     // When the batch job and the Flink job must leave node c: `None` is never, and `Some(0)` is at once.
     let leave = || {
         [&batch, &on_flink]
@@ -222,17 +224,19 @@ fn stored_fences_cordons_and_deadlines_keep_their_form() {
         assert_eq!(json(&to_bytes(&record)), json(stored.as_bytes()));
         record
     }
-    let fence =
-        read::<JobOwner>(include_str!("../../../testdata/job-owner-with-fence.json")).fence().unwrap();
+    let fence = read::<JobOwner>(include_str!("../../../testdata/job-owner-with-fence.json")).fence.unwrap();
     assert_eq!(fence.lease, 7_587_890_123_456_789_012);
     assert_eq!(fence.valid_ms(), 12_000);
     assert_eq!(fence.outage_ms, 1_800_000);
-    assert_eq!(fence.witnesses, [Witness { id: "d1/w".into(), url: "https://d1:8081".into() }]);
+    assert_eq!(
+        fence.witnesses,
+        [Witness { id: "d1/w".into(), url: "https://d1:8081".into(), extra: Default::default() }]
+    );
     let stranded = read::<JobOwner>(include_str!("../../../testdata/job-owner-stranded.json"));
-    assert_eq!(stranded.fence().unwrap().moves_at_ms, Some(1_767_227_400_000));
-    assert!(read::<NodeDrain>(include_str!("../../../testdata/node-cordon.json")).is_cordon());
+    assert_eq!(stranded.fence.as_ref().unwrap().moves_at_ms, Some(1_767_227_400_000));
+    assert!(read::<NodeDrain>(include_str!("../../../testdata/node-cordon.json")).is_cordon);
     let drain = read::<NodeDrain>(include_str!("../../../testdata/node-drain-with-deadline.json"));
-    assert!(!drain.is_cordon());
-    assert_eq!(drain.deadline_ms(), Some(3_601_000));
+    assert!(!drain.is_cordon);
+    assert_eq!(drain.deadline_ms, Some(3_601_000));
     read::<NodeDrain>(include_str!("../../../testdata/node-drain-with-steady-deadline.json"));
 }

@@ -385,7 +385,8 @@ impl Sim {
                 let live = nodes::live(&view).unwrap();
                 process.witnesses =
                     witnesses(live.iter().map(|(_, node)| &node.value)).unwrap_or(process.witnesses.clone());
-                let fence = view.get(&JobOwnerKey::new(&job(1))).unwrap().and_then(|owner| owner.fence());
+                let fence =
+                    view.get(&JobOwnerKey::new(&job(1))).unwrap().and_then(|owner| owner.fence.clone());
                 let leases: HashSet<_> =
                     live.iter().map(|(_, node)| node.lease).chain(fence.map(|fence| fence.lease)).collect();
                 process.promises.as_mut().unwrap().set_known(leases, uptime_ms);
@@ -472,7 +473,7 @@ impl Sim {
             (self.ids[at].clone(), Role::Dispatcher)
         };
         let mut record = node(&[role], DEFAULT_SLOTS, &format!("{name}-{}", self.sequence));
-        record.set_witness_id(Some(&name));
+        record.witness_id = Some(name.clone());
         // The URL is the process's index, which `ask` parses.
         record.set_rest_url(&at.to_string());
         self.request(
@@ -524,7 +525,9 @@ impl Sim {
     fn evict(&mut self, at: usize, view: &View) {
         let Some(owner) = view.get(&JobOwnerKey::new(&job(1))).unwrap() else { return };
         let registered = view.get(&NodeKey { node: "n".into() }).unwrap().map(|node| node.lease);
-        let Some(mut fence) = owner.fence().filter(|fence| Some(fence.lease) != registered) else { return };
+        let Some(mut fence) = owner.fence.clone().filter(|fence| Some(fence.lease) != registered) else {
+            return;
+        };
         let (now_ms, bug) = (self.uptime(at), self.bug);
         self.request(at, STORE, Message::Probe(fence.lease));
         let promises = self.processes[at].promises.as_mut().unwrap();

@@ -43,7 +43,7 @@ fn history(count: u64) -> MemKv {
     let (_, run) = view.all::<RunKey>().unwrap().remove(0);
     let (_, record) = view.all::<JobKey>().unwrap().remove(0);
     let (mut run, mut record) = (run.value, record.value);
-    record.extra.insert("labels".into(), serde_json::json!({ "team": "a" }));
+    record.options.labels = [("team".into(), "a".into())].into();
     let workload = Workload::with_seed(0);
     for at_ms in 1..=count {
         let (id, time, entry) = (job(at_ms.into()), NewestFirst::of(at_ms), IndexEntry::default());

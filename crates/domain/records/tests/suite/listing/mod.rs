@@ -221,7 +221,13 @@ async fn the_reason_of_a_failure_is_its_root_cause_in_one_line() {
         (None, "é".repeat(300), format!("OWNER_LOST: {}...", "é".repeat(200))),
     ] {
         job.value.state = JobState::Failed;
-        job.value.exit = Some(Exit { code, signal: None, class: Some("OWNER_LOST".into()), text });
+        job.value.exit = Some(Exit {
+            code,
+            signal: None,
+            class: Some("OWNER_LOST".into()),
+            text,
+            extra: Default::default(),
+        });
         workload.write(TxnBuilder::new().put::<JobKey>(&key, &job.value));
         let found = page(&workload.world.kv, &Query::new(Kind::Jobs, Order::Id)).await.unwrap();
         assert_eq!(found.rows[0].reason(&found.view, NOW_MS), Some(expected));

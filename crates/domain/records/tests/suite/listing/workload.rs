@@ -99,7 +99,8 @@ impl Workload {
         let labels = [Some(teams[self.random_below(teams.len())]), self.pick_one_time_in(2, tiers)];
         self.world.must(|view| runs::admit_run(view, &request));
         self.change(&JobKey::new(&request.job), |job| {
-            job.extra.insert("labels".into(), labels.into_iter().flatten().collect());
+            job.options.labels =
+                labels.into_iter().flatten().map(|(key, value)| (key.into(), value.into())).collect();
         });
         self.admitted.push((request.submission.trigger, request.job));
     }

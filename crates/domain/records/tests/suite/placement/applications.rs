@@ -36,8 +36,10 @@ pub(crate) fn reconcile(cluster: &Cluster) -> Vec<Due> {
     let (due, now_ms) = (Tracker::default().due(&cluster.world.view()).unwrap(), cluster.now_ms);
     for (id, step) in &due {
         let ui_key = 7;
-        let credential =
-            Credential::new(Encrypted { key_id: KNOWN_KEY.into(), ciphertext: "ca".into() }, "token");
+        let credential = Credential::new(
+            Encrypted { key_id: KNOWN_KEY.into(), ciphertext: "ca".into(), extra: Default::default() },
+            "token",
+        );
         let inputs = Preparation::new(ui_key, Some(credential), now_ms);
         match step {
             Due::Prepare => cluster.world.must(|view| applications::prepare(view, id, &inputs)),
@@ -83,7 +85,7 @@ async fn campaign_an_application_has_up_to_200_task_managers() {
     // At full size, these are more keys than a flat transaction can read.
     let view = View::load(&cluster.world.kv, TaskManagerRow::scope(&id, &job)).await.unwrap();
     assert_eq!(TaskManagerRow::all(&view, &id, &job).len(), all.len());
-    let rejection = applications::size(&Default::default(), 201, &job.options()).unwrap_err();
+    let rejection = applications::size(&Default::default(), 201, &job.options).unwrap_err();
     assert!(rejection.text.contains("the limit is 200"), "{rejection}");
 }
 
@@ -133,7 +135,8 @@ fn an_application_that_can_never_fit_reports_why_and_blocks_no_other_job() {
 fn all_processes_get_the_same_flink_version() {
     let mut cluster = with_flink_nodes(&["1.20", "2.3", "1.20", "2.3"]);
     let id = submit_application(&mut cluster, Slots(2));
-    let (started, version) = (cluster.tick(), cluster.record(&id).application().unwrap().version.unwrap());
+    let (started, version) =
+        (cluster.tick(), cluster.record(&id).application().unwrap().version.clone().unwrap());
     let nodes = if version == "1.20" { ["n0", "n2"] } else { ["n1", "n3"] };
     assert_eq!(started.len(), 3);
     assert!(started.iter().all(|job| nodes.contains(&cluster.owner(job).unwrap().as_str())));
@@ -290,9 +293,9 @@ fn stored_application_records_round_trip() {
     let (job, task_manager) = (read::<Job>(&stored["job"]), read::<Job>(&stored["task-manager"]));
     let (application, own) = (job.application().unwrap(), task_manager.task_manager().unwrap());
     assert_eq!(application.task_managers, [own.number]);
-    assert_eq!(application.version, Some(own.version));
+    assert_eq!(application.version.as_ref(), Some(&own.version));
     let (_, task_manager_id) = job.task_manager_jobs(&own.application).remove(0);
     assert_eq!(task_manager_id.as_str(), stored["task-manager-id"]);
-    assert!(job.options().is_application() && job.secret_names() == task_manager.secret_names());
+    assert!(job.options.is_application() && job.secret_names() == task_manager.secret_names());
     assert_eq!(read::<FlinkApplication>(&stored["flink-application"]).ui_key.len(), 32);
 }

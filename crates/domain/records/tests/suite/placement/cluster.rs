@@ -117,15 +117,15 @@ impl Cluster {
             cpu_millis: capacity.cpu_millis,
             ..Default::default()
         };
-        record.set_offer(&offer);
+        record.offer = offer;
         record.started_at_ms = self.now_ms;
-        record.set_labels(&[("zone".to_owned(), zone.to_owned())].into());
-        record.set_sealing_key(Some(name));
+        record.labels = [("zone".to_owned(), zone.to_owned())].into();
+        record.sealing_key = Some(name.to_owned());
         if let Some(version) = flink_version {
             let mut capabilities = records::record::Capabilities::default();
             capabilities.insert_flink(version);
             record.advertise(capabilities);
-            record.set_flink_line(Some(version));
+            record.flink_line = Some(version.to_owned());
         }
         self.world.must(|view| nodes::update(view, &process.me, &record));
         self.nodes.insert(name.to_owned(), process);
@@ -154,7 +154,7 @@ impl Cluster {
             request.spec.engine = records::record::Engine::Flink;
         }
         request.spec.configuration.clone_from(&self.configuration);
-        request.spec.restart = self.restart;
+        request.spec.restart = self.restart.clone();
         self.world.admit(&request);
         job(self.admitted)
     }
@@ -238,7 +238,8 @@ impl Cluster {
     /// Ends a job that has an owner.
     pub(crate) fn finish(&self, id: &JobId) {
         let epoch = self.world.view().get(&JobOwnerKey::new(id)).unwrap().unwrap().create_revision;
-        let exit = Exit { class: None, text: String::new(), code: Some(0), signal: None };
+        let exit =
+            Exit { class: None, text: String::new(), code: Some(0), signal: None, extra: Default::default() };
         let end =
             Ending { state: JobState::Finished, exit, created: true, retention: 0, now_ms: self.now_ms };
         self.world.must(|view| jobs::ended(view, id, epoch, &end, Usage::default()));
@@ -267,7 +268,7 @@ impl Cluster {
     #[track_caller]
     pub(crate) fn assert_waits(&mut self, id: &JobId, text: &str) {
         assert_eq!([self.tick(), self.tick()].concat(), []);
-        let reason = self.record(id).waiting.unwrap_or_default();
+        let reason = self.record(id).waiting.as_deref().unwrap_or_default().to_owned();
         assert!(reason.contains(text), "{reason:?}");
     }
 }

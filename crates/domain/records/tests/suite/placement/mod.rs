@@ -122,8 +122,14 @@ fn the_claim_rejects_a_placement_that_would_overcommit() {
     // Place the second job on the node by hand, although only 1 GiB is free there.
     let (key, node) = (JobKey::new(&second), &cluster.nodes["a"]);
     let stored = cluster.world.view().get(&key).unwrap().unwrap();
-    let placed = Some(Placed { node: "a".into(), incarnation: node.me.incarnation, at_ms: 0 });
-    let misplaced = Job { placed, ..stored.value.clone() };
+    let placed = Some(Placed {
+        node: "a".into(),
+        incarnation: node.me.incarnation,
+        at_ms: 0,
+        extra: Default::default(),
+    });
+    let mut misplaced = stored.value.clone();
+    misplaced.placed = placed;
     cluster.world.kv.apply_txn(TxnBuilder::new().put(&key, &misplaced).returning(()).txn()).unwrap();
     let rejection = cluster.world.rejection_of(|view| testing::claim(view, &second, &node.me, node.lease));
     assert!(rejection.class == Class::NotYet && rejection.text.contains("3GiB"), "{rejection}");
@@ -172,7 +178,7 @@ fn a_time_limit_counts_from_the_first_start_across_a_failover() {
     // The node restarts, and the job starts again with the same deadline.
     cluster.start_in_zone("a", Capacity { slots: 1, gib: 1, cpus: 1 }, "x");
     assert_eq!(cluster.tick().len(), 1);
-    assert_eq!(cluster.record(&id).deadline_ms(), Some(deadline));
+    assert_eq!(cluster.record(&id).deadline_ms, Some(deadline));
     // The node restarts without capacity, so the job is waiting when its time runs out.
     cluster.start_in_zone("a", Capacity { slots: 0, gib: 0, cpus: 0 }, "x");
     cluster.assert_waits(&id, "slots");
@@ -223,7 +229,7 @@ fn a_time_limit_from_an_older_release_keeps_its_deadline_unless_it_is_implausibl
 fn each_placement_checks_access_to_a_secret_and_seals_its_current_value() {
     let mut cluster = with_slots(1);
     let put = |cluster: &Cluster, key: &str, value: &str, allowed: &[&str]| {
-        let value = Encrypted { key_id: key.into(), ciphertext: value.into() };
+        let value = Encrypted { key_id: key.into(), ciphertext: value.into(), extra: Default::default() };
         let allowed = Some(allowed.iter().map(|user| (*user).to_owned()).collect());
         let request = PutSecret {
             name: "db".into(),
@@ -269,7 +275,11 @@ fn an_old_secret_value_is_kept_until_the_jobs_that_may_have_it_have_ended() {
     let put = |cluster: &Cluster, value: &str| {
         let request = PutSecret {
             name: "db".into(),
-            value: Encrypted { key_id: KNOWN_KEY.into(), ciphertext: value.into() },
+            value: Encrypted {
+                key_id: KNOWN_KEY.into(),
+                ciphertext: value.into(),
+                extra: Default::default(),
+            },
             actor: Actor::restricted("u"),
             now_ms: NOW_MS,
             allowed: None,
@@ -343,10 +353,10 @@ fn stored_scheduling_records_round_trip() {
     let stored: Value = serde_json::from_str(include_str!("../../../testdata/shared-cluster.json")).unwrap();
     let (node, job) = (read::<Node>(&stored["node"]), read::<Job>(&stored["job"]));
     assert_eq!(node.capacity(), Resources::new(1, 4 * GIB, 4000));
-    assert_eq!(node.labels()["zone"].as_str(), "x");
+    assert_eq!(node.labels["zone"].as_str(), "x");
     assert_eq!(job.demand(), Resources::new(1, 2 * GIB, 1500));
-    assert_eq!(job.options().priority, Some(70));
-    assert!(job.deadline_ms().is_some() && job.secret_names().contains("db"));
+    assert_eq!(job.options.priority, Some(70));
+    assert!(job.deadline_ms.is_some() && job.secret_names().contains("db"));
     assert_eq!(read::<JobOwner>(&stored["job-owner"]).demand(), job.demand());
     assert_eq!(read::<Quota>(&stored["run-quota"]).caps.waiting, Some(10));
     assert_eq!(read::<Secret>(&stored["run-secret"]).value.key_id, "k");

@@ -26,7 +26,7 @@ fn set_java(cluster: &Cluster, node: &str, java: Option<&str>) {
 /// Returns nodes with these numbers of slots, named `0`, `1` and so on, whose jobs restart after every failure.
 fn with_slots(slots: &[u64]) -> Cluster {
     let mut cluster = Cluster::with_dispatchers(2);
-    cluster.restart = RestartStrategy::FixedDelay { attempts: u32::MAX, delay_ms: 0 };
+    cluster.restart = RestartStrategy::fixed_delay(u32::MAX, 0);
     for (name, slots) in slots.iter().enumerate() {
         cluster.start_in_zone(&name.to_string(), Capacity { slots: *slots, gib: 4, cpus: 4 }, "x");
         set_java(&cluster, &name.to_string(), Some("/bin/java"));
@@ -162,7 +162,7 @@ fn missing_java_is_reported_only_if_another_node_has_java() {
     set_fault(&cluster, "0", &Fault::JAVA, Some("cannot start Java"));
     assert_eq!(reported(&cluster), [(ReasonKind::HostFault, "node 0 cannot start Java".to_owned())]);
     let stored = cluster.world.view().get(&NodeKey::new(&"0".to_owned())).unwrap().unwrap().value;
-    assert_eq!(stored.extra["faults"], json!({ "java": "cannot start Java" }));
+    assert_eq!(json!(stored.faults), json!({ "java": "cannot start Java" }));
     let id = cluster.submit("u", Slots(1), json!({}));
     assert_eq!(next_node(&mut cluster, &id), "1");
 
@@ -180,9 +180,9 @@ fn missing_java_is_reported_only_if_another_node_has_java() {
 #[test]
 fn a_job_waits_while_the_disk_of_the_only_node_is_full() {
     let mut cluster = with_slots(&[1]);
-    let set_disk_problem = |cluster: &Cluster, problem| {
+    let set_disk_problem = |cluster: &Cluster, problem: Option<&str>| {
         let mut record = cluster.world.view().get(&NodeKey::new(&"0".to_owned())).unwrap().unwrap().value;
-        record.set_disk_problem(problem);
+        record.disk_problem = problem.map(str::to_owned);
         cluster.world.must(|view| nodes::update(view, &cluster.nodes["0"].me, &record));
     };
     set_disk_problem(&cluster, Some("it is full"));

@@ -139,7 +139,7 @@ fn run(case: &Case) {
         cluster.start_in_zone(&node.to_string(), case.nodes[node].capacity, ZONES[case.nodes[node].zone])
     };
     (0..case.nodes.len()).for_each(|node| start(&mut cluster, node));
-    cluster.restart = RestartStrategy::FixedDelay { attempts: u32::MAX, delay_ms: 0 };
+    cluster.restart = RestartStrategy::fixed_delay(u32::MAX, 0);
     if case.has_faulty_node {
         cluster.start_in_zone(FAULTY_NODE, Capacity { slots: 8, gib: 4, cpus: 4 }, ZONES[0]);
     }

@@ -4,7 +4,7 @@
 use records::applications::{self, Readiness, Tracker};
 use records::jobs::{self, Release};
 use records::keys::{JobCancelKey, JobOwnerKey};
-use records::record::{Capability, Job, JobRole};
+use records::record::{Capability, Job, JobKind};
 use records::{JobId, nodes};
 use serde_json::{Value, json};
 
@@ -104,7 +104,7 @@ fn a_standby_prefers_another_zone_than_that_of_its_job_manager() {
         let nodes = nodes::live_nodes(&cluster.world.view()).unwrap();
         for (number, (id, mut node)) in nodes.into_iter().filter(|(_, node)| node.slots > 0).enumerate() {
             let zone = if number == node_in_zone_b { "b" } else { "a" };
-            node.value.set_labels(&[("zone".to_owned(), zone.to_owned())].into());
+            node.value.labels = [("zone".to_owned(), zone.to_owned())].into();
             cluster.world.must(|view| nodes::update(view, &id, &node));
             zones.insert(id.node, zone);
         }
@@ -311,8 +311,8 @@ fn stored_standby_and_replacement_records_round_trip() {
     let stored: Value =
         serde_json::from_str(include_str!("../../../testdata/flink-replacements.json")).unwrap();
     let (job, standby) = (read::<Job>(&stored["job"]), read::<Job>(&stored["standby"]));
-    let JobRole::Standby(id) = standby.role() else { panic!("{standby:?}") };
-    assert!(job.standby_job(&id).is_some());
+    let JobKind::Standby(own) = &standby.kind else { panic!("{standby:?}") };
+    assert!(job.standby_job(&own.application).is_some());
     let application = job.application().unwrap();
     // In the stored application, TaskManager 3 is replacing TaskManager 1 on a drained node.
     assert_eq!(application.needed_task_managers(), 1);

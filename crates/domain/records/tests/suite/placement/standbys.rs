@@ -12,7 +12,7 @@ use proptest::test_runner::{Config, RngSeed, TestRunner};
 use records::applications::{self, Tracker};
 use records::jobs::{self, Release};
 use records::keys::{JobCancelKey, JobOwnerKey};
-use records::record::JobRole;
+use records::record::JobKind;
 use records::{JobId, nodes};
 use serde_json::json;
 
@@ -232,10 +232,10 @@ impl Scenario {
                 continue;
             }
             let job = cluster.record(&id);
-            let application = job.task_manager().map_or_else(|| id.clone(), |own| own.application);
+            let application = job.task_manager().map_or_else(|| id.clone(), |own| own.application.clone());
             let is_closed = nodes::is_draining(&view, &owner.node).unwrap();
-            let leaves = match job.role() {
-                JobRole::Standby(_) => is_closed || cluster.owner(&application).as_ref() == Some(&owner.node),
+            let leaves = match &job.kind {
+                JobKind::Standby(_) => is_closed || cluster.owner(&application).as_ref() == Some(&owner.node),
                 _ => is_closed && cluster.record(&application).must_move(&view, &application, cluster.now_ms),
             };
             if leaves {
@@ -252,8 +252,7 @@ impl Scenario {
     /// Returns the epoch of each running JobManager and TaskManager.
     fn attempts(&self) -> BTreeMap<JobId, i64> {
         let owners = self.cluster.world.view().all::<JobOwnerKey>().unwrap().into_iter();
-        let needed =
-            owners.filter(|(key, _)| !matches!(self.cluster.record(&key.job).role(), JobRole::Standby(_)));
+        let needed = owners.filter(|(key, _)| !self.cluster.record(&key.job).kind.is_standby());
         needed.map(|(key, owner)| (key.job, owner.create_revision)).collect()
     }
 

@@ -333,6 +333,7 @@ fn package_of(name: &str, content: &Content, team: Option<&str>) -> Result<Packa
         size: file.size,
         hash: file.blake3.clone(),
         executable: file.executable == Some(true),
+        extra: Default::default(),
     };
     let version = &tree_version(&Vec::from_iter(content.files.iter().map(listed)), &content.directories);
     // The prefix avoids collisions with user-chosen names, and makes reserved names such as `con.jar` valid.

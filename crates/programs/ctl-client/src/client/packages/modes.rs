@@ -17,7 +17,7 @@ pub(crate) async fn file_list(
     }
     let view = client.load(Scope::default().and_key(&PackageKey::new(package))).await?;
     let stored = view.get(&PackageKey::new(package))?;
-    if stored.is_some_and(|stored| stored.state == PackageState::Ready && !stored.records_modes()) {
+    if stored.is_some_and(|stored| stored.state == PackageState::Ready && !stored.records_modes) {
         eprintln!(
             "warning: {package} was stored without executable bits and empty directories; to keep them, remove it first \
              or use another version"

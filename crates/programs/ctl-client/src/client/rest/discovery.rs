@@ -65,7 +65,7 @@ impl Client<'_> {
         what: &str,
     ) -> Result<Dispatchers, Failure> {
         let globals = self.globals;
-        let (upgraded, others) = live(globals, |node| node.capabilities().contains(capability)).await?;
+        let (upgraded, others) = live(globals, |node| node.capabilities.contains(capability)).await?;
         let is_configured = !globals.dispatchers.is_empty();
         if is_configured && others.is_empty() {
             return Dispatchers::configured(globals);
@@ -201,7 +201,7 @@ async fn of_frozen_cluster(globals: &Globals) -> Result<Vec<String>, Failure> {
 fn url_of(globals: &Globals, node: &Node) -> Option<String> {
     let url = node.rest_url()?;
     // While a cluster moves to TLS, a client that has not moved yet keeps working.
-    let stays_plain = node.security().tls.as_deref() == Some("prefer")
+    let stays_plain = node.security.tls.as_deref() == Some("prefer")
         && !globals.tls.is_configured()
         && !globals.store_uses_tls();
     Some(if stays_plain { format!("http://{}", without_scheme(&url)) } else { url })

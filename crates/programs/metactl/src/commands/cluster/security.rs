@@ -57,8 +57,8 @@ impl Summary {
             processes.push(Process {
                 role: if node.is_dispatcher() { DISPATCHER } else { NODE },
                 name: key.node,
-                status: node.security(),
-                isolation_warning: node.isolation_warning().map(str::to_owned),
+                status: node.security.clone(),
+                isolation_warning: node.isolation_warning.clone(),
             });
         }
         let store_auth = match store {

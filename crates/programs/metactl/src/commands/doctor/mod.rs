@@ -82,7 +82,11 @@ impl Doctor {
         };
         warnings.extend(unchecked);
         let full = live_nodes(&view)?.into_iter().filter_map(|(of, node)| {
-            Some(format!("node {} cannot store packages or output: {}", of.node, node.disk_problem()?))
+            Some(format!(
+                "node {} cannot store packages or output: {}",
+                of.node,
+                node.disk_problem.as_deref()?
+            ))
         });
         warnings.extend(full);
         warnings.extend(or_unchecked("clocks", check_clocks(globals).await));
@@ -184,7 +188,7 @@ async fn check_reconcilers(globals: &Globals, view: &View) -> Vec<String> {
 /// Returns warnings if nodes cannot reach a dispatcher, whose promise they need during an outage of the store, and if a
 /// job of a lost node cannot be evicted.
 async fn check_witnesses(globals: &Globals, view: &View) -> Result<Vec<String>, Failure> {
-    if live(view)?.iter().all(|(_, node)| node.witness_id().is_none()) {
+    if live(view)?.iter().all(|(_, node)| node.witness_id.is_none()) {
         return Ok(Vec::new());
     }
     let all = globals.client().reconcilers().await?;
@@ -253,7 +257,7 @@ fn check_tls_files(census: &Census, view: &View) -> Result<Vec<String>, Failure>
     let replicas =
         census.members.iter().map(|(member, _)| (member.name.clone(), census.security.get(&member.id)));
     let mut statuses: Vec<_> = replicas.filter_map(|(name, status)| Some((name, status?.clone()))).collect();
-    statuses.extend(view.all::<NodeKey>()?.into_iter().map(|(key, node)| (key.node, node.security())));
+    statuses.extend(view.all::<NodeKey>()?.into_iter().map(|(key, node)| (key.node, node.security.clone())));
     Ok(loaded::warnings(&statuses).iter().map(|warning| show::one_line(warning)).collect())
 }
 

@@ -147,7 +147,9 @@ fn references(kv: &Arc<KeyValue>) -> Vec<String> {
             for PackageRef { id: package, .. } in job.packages() {
                 keys.extend([PinKey::new(package, &id).encode(), PackageKey::new(package).encode()]);
             }
-            keys.extend(job.membership().map(|member| DeploymentKey::new(&member.deployment).encode()));
+            keys.extend(
+                job.membership.as_ref().map(|member| DeploymentKey::new(&member.deployment).encode()),
+            );
         }
         return keys;
     }

@@ -14,7 +14,7 @@ use records::View;
 use records::frozen::reject_if_frozen;
 use records::keys::{FrozenKey, JobKey, JobOwnerKey, NodeDrainKey, NodeKey};
 use records::nodes::{departed, departures_scope, is_draining, live_nodes};
-use records::record::{Capability, JobRole, Node, Resources};
+use records::record::{Capability, Node, Resources};
 use serde_json::json;
 
 use super::hosts::{Hosts, Unread};
@@ -178,7 +178,7 @@ fn ports(view: &View, hosts: &Result<Hosts, Unread>) -> Result<Verdict, Failure>
     let find = |id: &str| jobs.iter().find(|(key, _)| key.job.as_str() == id).map(|(_, job)| job);
     let describe = |id: String| {
         let id = find(&id).and_then(|job| job.task_manager()).map_or(id, |own| own.application.to_string());
-        match find(&id).and_then(|job| job.membership()) {
+        match find(&id).and_then(|job| job.membership.clone()) {
             Some(member) => format!("deployment {}", member.deployment),
             None => format!("job {id}"),
         }
@@ -217,7 +217,7 @@ fn capacity(view: &View) -> Result<Option<String>, Failure> {
     // A standby JobManager yields its capacity to the jobs of a lost node.
     owners.retain(|(key, _)| {
         let job = view.readable(&JobKey::new(&key.job)).ok().flatten();
-        !job.is_some_and(|job| matches!(job.role(), JobRole::Standby(_)))
+        !job.is_some_and(|job| job.kind.is_standby())
     });
     let used = owners.iter().map(|(_, owner)| owner.demand()).fold(Resources::default(), Resources::plus);
     let mut open = Vec::new();
@@ -259,16 +259,16 @@ fn on_nodes(
 }
 
 fn lacks_isolation(node: &Node) -> bool {
-    !node.security().secured || node.isolation_warning().is_some()
+    !node.security.secured || node.isolation_warning.is_some()
 }
 
 fn lacks_limits(node: &Node) -> bool {
-    let enforcement = node.offer().enforcement;
+    let enforcement = &node.offer.enforcement;
     !(enforcement.memory.starts_with("cgroup") && enforcement.cpu.starts_with("cgroup"))
 }
 
 fn lacks_port_range(node: &Node) -> bool {
-    let capabilities = node.capabilities();
+    let capabilities = node.capabilities.clone();
     capabilities.contains(Capability::FLINK_APPLICATIONS) && !capabilities.contains(Capability::PORT_RANGE)
 }
 

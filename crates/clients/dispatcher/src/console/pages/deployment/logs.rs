@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 use records::JobId;
-use records::record::{JobRole, JobState};
+use records::record::{JobKind, JobState};
 
 use crate::console::context::Context;
 use crate::console::data::processes::Processes;
@@ -11,7 +11,7 @@ use crate::console::html::{badge, card, table};
 /// Renders the card that lists the processes.
 pub(super) fn render(context: &Context, processes: &Processes) -> Markup {
     let Processes { id, job, task_managers } = processes;
-    let is_in_session = job.role() == JobRole::SessionJob;
+    let is_in_session = job.kind == JobKind::SessionJob;
     let name = match job.is_application() {
         true => "jobmanager",
         false if is_in_session => "main()",

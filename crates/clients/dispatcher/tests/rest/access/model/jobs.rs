@@ -283,7 +283,7 @@ impl World {
             }
             if job.create_revision > self.checked_at {
                 resources.extend(job.spec.class_path.iter().map(|_| ("package", PACKAGE)));
-                let is_readable = |id: &&str| job.readable_state().iter().any(|path| path.contains(id));
+                let is_readable = |id: &&str| job.readable_state.iter().any(|path| path.contains(id));
                 resources.extend(JOBS_WITH_STATE.into_iter().filter(is_readable).map(|id| ("state", id)));
             }
             for (kind, name) in resources {

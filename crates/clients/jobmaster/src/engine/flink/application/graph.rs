@@ -79,7 +79,7 @@ pub(super) fn settings(job: &Job, dir: &AttemptDir, state_dir: &str) -> Vec<Sett
     if !job.is_application() {
         return Vec::new();
     }
-    let check = job.state_check().unwrap_or_default();
+    let check = job.state_check.clone().unwrap_or_default();
     let own = [
         ("state", check.path.unwrap_or_default()),
         ("state-dir", state_dir.to_owned()),

@@ -33,7 +33,7 @@ use job_guard::sandbox::open_without_links;
 use job_guard::spec::{AttemptDir, Spec};
 use records::JobId;
 use records::applications::{job_manager_process, task_manager_process};
-use records::record::{ExitClass, Job, JobRole};
+use records::record::{ExitClass, Job};
 use tls_kit::ApplicationCredential;
 
 use self::direct::{DirectStart, Launcher};
@@ -84,9 +84,9 @@ enum Kind {
 }
 
 impl Kind {
-    /// A standby JobManager is launched from its application's job, so `job` never has [`JobRole::Standby`].
+    /// A standby JobManager is launched from its application's job, so `job` never has the kind `Standby`.
     fn of(job: &Job) -> Self {
-        if job.role() == JobRole::TaskManager { Self::TaskManager } else { Self::JobManager }
+        if job.kind.is_task_manager() { Self::TaskManager } else { Self::JobManager }
     }
 
     fn script(self, home: &Path) -> PathBuf {
@@ -118,11 +118,19 @@ struct Member {
 impl Member {
     fn of(id: &JobId, job: &Job) -> Self {
         let (application, task_manager, version, deployment) = match job.task_manager() {
-            Some(own) => (own.application, Some(own.number), Some(own.version), own.deployment),
-            None => (id.clone(), None, job.application().and_then(|it| it.version), job.state_deployment()),
+            Some(own) => {
+                (own.application.clone(), Some(own.number), Some(own.version.clone()), own.deployment.clone())
+            }
+            None => (
+                id.clone(),
+                None,
+                job.application().and_then(|it| it.version.clone()),
+                job.state_deployment(),
+            ),
         };
         let directory = job
-            .state_name()
+            .state_name
+            .clone()
             .or(deployment)
             .map_or_else(|| format!("runs/{application}"), |name| format!("deployments/{name}"));
         Self { application, task_manager, version: version.unwrap_or_default(), directory }
@@ -199,7 +207,7 @@ impl Start<'_> {
             self.cannot_start(format_args!("failed to link the run's libraries and plugins: {error}"))
         })?;
         let state_dir = node.installations.local_state_dir();
-        let is_dry_run = self.job.role() == JobRole::Check && self.job.membership().is_none();
+        let is_dry_run = self.job.kind.is_check() && self.job.membership.is_none();
         if !is_dry_run {
             grants.writable.extend(state_dir.map(|root| root.join(&member.directory)));
             grants.state_root = state_dir.map(Path::to_owned);
@@ -229,7 +237,7 @@ impl Start<'_> {
     /// Returns the directories of the state that the application starts from. One that is gone is left out, because a
     /// job that has a checkpoint of its own no longer needs it.
     fn start_state(&self, state_dir: Option<&Path>) -> Result<Vec<PathBuf>, LaunchError> {
-        let (names, mut directories) = (self.job.readable_state(), Vec::new());
+        let (names, mut directories) = (self.job.readable_state.clone(), Vec::new());
         let Some(level) = self.options.sandbox.level.as_ref().filter(|_| !names.is_empty()) else {
             return Ok(directories);
         };
@@ -350,10 +358,10 @@ impl Start<'_> {
         all.extend(graph::settings(self.job, self.dir, &support.installations.state_dir));
         all.extend(self.private_dir_settings(support)?);
         let is_chosen = all.contains_key(attached::KEY) || installation.contains_key(attached::KEY);
-        if !is_chosen && self.job.role() != JobRole::TaskManager && self.needs_job_result(own_home)? {
+        if !is_chosen && !self.job.kind.is_task_manager() && self.needs_job_result(own_home)? {
             all.insert(attached::KEY.into(), "true".into());
         }
-        if self.job.role() == JobRole::Check {
+        if self.job.kind.is_check() {
             // Nothing is recovered from it, and the attempt's end deletes it.
             all.insert("high-availability.storageDir".into(), format!("file://{}/ha", tmp.display()));
         }
@@ -392,13 +400,13 @@ impl Start<'_> {
 
     /// Keeps the new job of a stateful deployment from writing its state to a private directory.
     fn private_dir_settings(&self, support: &ApplicationSupport) -> Result<Vec<conf::Setting>, LaunchError> {
-        let policy = self.job.state_policy();
+        let policy = &self.job.state_policy;
         if !policy.is_stateful || self.job.is_created() {
             return Ok(Vec::new());
         }
         let dirs = PrivateDirs::of(self.options, support);
         // A job that continues after a failure must start in any case. Each of its savepoints is checked too.
-        let may_reject = self.job.role().holds_job_back() || self.job.spec.savepoint_path.is_none();
+        let may_reject = self.job.kind.holds_job_back() || self.job.spec.savepoint_path.is_none();
         if may_reject
             && let Some(directory) = policy.savepoint_dir.as_deref().or(stated_savepoint_dir(self.job))
         {

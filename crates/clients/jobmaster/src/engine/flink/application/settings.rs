@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use records::record::{Job, JobRole};
+use records::record::{Job, JobKind};
 use tls_kit::{ApplicationCredential, JAVA_STORE_PASSWORD};
 
 use super::{ApplicationSupport, Member, ports, store_ca};
@@ -90,7 +90,7 @@ pub(super) fn merged(
     // Dispatchers report a dead TaskManager, so heartbeats are only the fallback. Flink rejects an interval above the timeout.
     let has_own_timeout = [&all, installation].iter().any(|source| source.contains_key("heartbeat.timeout"));
     let heartbeat = ("heartbeat.interval", if has_own_timeout { "1000" } else { "5000" });
-    let is_single_run = job.membership().is_none_or(|membership| membership.adopted);
+    let is_single_run = job.membership.as_ref().is_none_or(|membership| membership.adopted);
     let weak = WEAK_DEFAULTS.into_iter().chain(is_single_run.then_some(RETENTION));
     let weak = weak.filter(|(key, _)| !installation.contains_key(*key));
     for (key, value) in DEFAULTS.into_iter().chain(weak).chain([heartbeat]) {
@@ -136,8 +136,8 @@ pub(super) fn stated_savepoint_dir(job: &Job) -> Option<&str> {
 /// Returns the settings that give a process the memory and the slots of its job.
 pub(super) fn size(job: &Job) -> Vec<Setting> {
     let memory = format!("{} b", job.demand().memory_bytes);
-    match job.role() {
-        JobRole::TaskManager => vec![
+    match &job.kind {
+        JobKind::TaskManager(_) => vec![
             ("taskmanager.memory.process.size".into(), memory),
             ("taskmanager.numberOfTaskSlots".into(), job.spec.parallelism.to_string()),
         ],
@@ -159,20 +159,20 @@ pub(super) fn local_recovery(
 /// Returns the settings of the plugin's `DeploymentState`, which an empty index turns off.
 fn deployment(member: &Member, job: &Job, state: &str, savepoint_dir: &str) -> [(&'static str, String); 5] {
     // The jobs of a deployment end with the same digits. One that is created again under its name has others.
-    let index = job.membership().map(|membership| match membership.adopted {
+    let index = job.membership.as_ref().map(|membership| match membership.adopted {
         // No later job reads it, so it is pruned with the run's files.
         true => format!("{state}/ha/index"),
         false => format!("{state}/index/{}", &member.application.as_str()[16..]),
     });
-    let stop = job.snapshots().pending().filter(|_| job.has_unsettled_stop()).cloned();
+    let stop = job.snapshots.pending().filter(|_| job.has_unsettled_stop()).cloned();
     let stop_dir = stop.map(|stop| stop.target.unwrap_or_else(|| savepoint_dir.to_owned()));
     let scaled: Vec<_> =
-        job.scaling().status.parallelism.iter().map(|(id, count)| format!("{id}:{count}")).collect();
+        job.scaling.status.parallelism.iter().map(|(id, count)| format!("{id}:{count}")).collect();
     [
         ("parallelism", scaled.join(",")),
         ("state-index", index.unwrap_or_default()),
-        ("held", job.role().holds_job_back().to_string()),
-        ("stateful", job.state_policy().is_stateful.to_string()),
+        ("held", job.kind.holds_job_back().to_string()),
+        ("stateful", job.state_policy.is_stateful.to_string()),
         ("interrupted-stop-dir", stop_dir.unwrap_or_default()),
     ]
 }

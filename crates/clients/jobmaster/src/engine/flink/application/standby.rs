@@ -49,8 +49,8 @@ impl Inputs {
         Self {
             attempt,
             spec: job.spec.clone(),
-            options: job.options(),
-            readable_state: job.readable_state(),
+            options: job.options.clone(),
+            readable_state: job.readable_state.clone(),
             settings: node.map(|node| settings::merged(node, &member, job, Vec::new(), &BTreeMap::new())),
             secrets,
         }

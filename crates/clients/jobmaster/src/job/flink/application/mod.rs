@@ -17,7 +17,7 @@ use job_guard::control::Order;
 use job_guard::spec::{AttemptDir, ExitRecord, Spec};
 use records::applications::report;
 use records::jobs::{created, may_restart_unstarted};
-use records::record::{Exit, ExitClass, Job, JobState, SnapshotAction};
+use records::record::{Exit, ExitClass, Job, JobState, SnapshotAction, WaitReason};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -87,8 +87,10 @@ pub(in crate::job) async fn start(
     mut job: Job,
     holds: Vec<UsageGuard>,
 ) -> Outcome {
-    if let Some((state, exit)) =
-        job.application().and_then(|application| application.outcome).or_else(|| job.instead_of_recovery())
+    if let Some((state, exit)) = job
+        .application()
+        .and_then(|application| application.outcome.clone())
+        .or_else(|| job.instead_of_recovery())
     {
         return Outcome::new(StopReason::Over { state, exit, created: job.is_created() }, Stage::NotStarted);
     }
@@ -114,7 +116,7 @@ pub(in crate::job) async fn resume(
 ) -> Outcome {
     let job = &running.job;
     let cluster = client(&owner.id, job, &owner.known_secrets());
-    let halt = match (job.application().and_then(|application| application.outcome), cluster) {
+    let halt = match (job.application().and_then(|application| application.outcome.clone()), cluster) {
         (Some((state, exit)), _) => StopReason::Over { state, exit, created: job.is_created() },
         (None, Ok(cluster)) => {
             return Box::pin(supervise(owner, starter, &Flink::observing(cluster), running)).await;
@@ -270,7 +272,7 @@ impl<'a> JobManager<'a> {
         };
         self.is_listed = true;
         // The job got its state only when it was released.
-        if self.job.role().holds_job_back() {
+        if self.job.kind.holds_job_back() {
             match owner.read().await {
                 Ok(job) => *tracker = self.tracker(&job),
                 Err(halt) => return halt,
@@ -336,15 +338,15 @@ impl<'a> JobManager<'a> {
             StopReason::Over { state, mut exit, created } if exit.text.contains(NO_SLOTS) => {
                 let shortage = self.owner.cached().and_then(|job| job.slot_shortage());
                 exit.text.extend(shortage.map(|shortage| format!("\n{shortage}")));
-                exit.text =
-                    self.monitor.observer.with_task_manager_failure(Some(exit.text)).unwrap_or_default();
+                let failure = self.monitor.observer.why_task_manager_is_missing();
+                exit.text.extend(failure.map(|failure| format!("; {failure}")));
                 return StopReason::Over { state, exit, created };
             }
             _ => return halt,
         }
         let is_stop = |job: Job| {
-            job.snapshots().stopped
-                || job.snapshots().pending().is_some_and(|request| request.action == SnapshotAction::Stop)
+            job.snapshots.stopped
+                || job.snapshots.pending().is_some_and(|request| request.action == SnapshotAction::Stop)
         };
         if self.owner.read().await.is_ok_and(is_stop) {
             return halt;
@@ -358,7 +360,7 @@ impl<'a> JobManager<'a> {
                     return halt;
                 }
             } else {
-                self.monitor.observer.report(Some(AWAITS_MAIN)).await;
+                self.monitor.observer.report(Some(WaitReason::other(AWAITS_MAIN))).await;
                 sleep(PERIOD / 2).await;
             }
         }

@@ -12,7 +12,7 @@ use flink_api::cluster::ClusterError;
 use flink_api::responses::JobStatus;
 use job_guard::spec::AttemptDir;
 use records::progress::VertexReading;
-use records::record::{Job, JobRole, JobScaling};
+use records::record::{Job, JobKind, JobScaling};
 use records::scaling::{self, Decision, Outcome, Proposal, decide, fixed_operators, update_scaling};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -110,7 +110,7 @@ pub(super) async fn sample_and_rescale(owner: &Owner, flink: &Flink, dir: Option
 
 /// True while the job is being rescaled, which restarts it once or twice.
 pub(super) fn is_in_progress(owner: &Owner) -> bool {
-    owner.cached().is_some_and(|job| run::is_in_progress(&job) || job.scaling().status.is_rescaling)
+    owner.cached().is_some_and(|job| run::is_in_progress(&job) || job.scaling.status.is_rescaling)
 }
 
 impl Rescaler<'_> {
@@ -121,7 +121,7 @@ impl Rescaler<'_> {
             if let Some(job) = self.owner.cached() {
                 is_classified = is_classified || self.classify(&job).await;
                 let has_news =
-                    job.scaling().request.is_some() || self.measurements.has_changed().unwrap_or(false);
+                    job.scaling.request.is_some() || self.measurements.has_changed().unwrap_or(false);
                 if run::is_in_progress(&job) {
                     self.follow_run(&job).await;
                 } else if has_news || idle_until <= Instant::now() {
@@ -142,7 +142,7 @@ impl Rescaler<'_> {
 
     /// Returns true if the next step is due at once.
     async fn step(&mut self, job: &Job) -> Result<bool, ClusterError> {
-        let (scaling, measurement) = (job.scaling(), self.measurements.borrow_and_update().clone());
+        let (scaling, measurement) = (job.scaling.clone(), self.measurements.borrow_and_update().clone());
         self.rescales.observe(scaling.status.is_rescaling.then(|| scaling.status.last_number()));
         // During a rescale, it is of the parallelism before.
         let measurement = if scaling.status.is_rescaling { None } else { measurement };
@@ -170,18 +170,18 @@ impl Rescaler<'_> {
             return Ok(None);
         }
         let mut bounds = None;
-        let may_be_adaptive = job.role() == JobRole::SessionJob || job.spec.has_adaptive_scheduler();
+        let may_be_adaptive = job.kind == JobKind::SessionJob || job.spec.has_adaptive_scheduler();
         if may_be_adaptive && self.rejected_at.is_none_or(|at| at.elapsed() >= UNSUPPORTED_FOR) {
             match cluster.parallelism_bounds(id).await {
                 Ok(found) => bounds = Some(found),
-                Err(ClusterError::Rejected { .. }) if job.role() == JobRole::SessionJob => {
+                Err(ClusterError::Rejected { .. }) if job.kind == JobKind::SessionJob => {
                     self.rejected_at = Some(Instant::now())
                 }
                 Err(error) => return Err(error),
             }
         }
         let mut vertices = self.vertices.structure(self.owner, &details).await;
-        let scaling = job.scaling();
+        let scaling = job.scaling.clone();
         let actual: Vec<_> = vertices.iter().map(|vertex| vertex.parallelism).collect();
         let used_slots = scaling::slots(&vertices, &actual);
         let mut is_reached = details.is_fully_running();
@@ -203,7 +203,7 @@ impl Rescaler<'_> {
         outcome: Option<Outcome>,
         advice: &mut Option<Advice>,
     ) -> Result<bool, ClusterError> {
-        let scaling = job.scaling();
+        let scaling = job.scaling.clone();
         if scaling.fixed.is_none() && scaling.is_active() {
             self.note_program(job, layout).await;
             return Ok(true);
@@ -310,7 +310,7 @@ fn obstacle(job: &Job, layout: &Layout) -> Option<String> {
         Some(NOT_ADAPTIVE.to_owned())
     } else if is_unmarked
         && job.spec.parallelism == 1
-        && job.scaling().request.is_none_or(|request| request.operator.is_none())
+        && job.scaling.request.as_ref().is_none_or(|request| request.operator.is_none())
     {
         Some(UNMARKED.to_owned())
     } else {

@@ -25,7 +25,7 @@ impl Rescaler<'_> {
     /// Takes one step towards the run's parallelism, once the TaskManagers for it are registered.
     pub(super) async fn follow_run(&self, job: &Job) {
         let (cluster, wanted) = (&self.flink.cluster, job.spec.parallelism);
-        let each = job.application().unwrap_or_default().task_manager.slots;
+        let each = job.application().map_or(0, |application| application.task_manager.slots);
         let present = cluster.task_managers().await.unwrap_or_default().len() as u64;
         if present * each < wanted.into() {
             return;

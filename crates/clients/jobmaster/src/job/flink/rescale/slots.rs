@@ -29,18 +29,15 @@ impl Rescaler<'_> {
             let slots = layout.used_slots.saturating_add(cluster.free_slots().await?);
             return Ok(Some(Supply { slots, limit: "the session cluster has no more free slots".into() }));
         };
-        let (scaling, granted) = (job.scaling(), application.slots_for(job.spec.parallelism));
+        let (scaling, granted) = (&job.scaling, application.slots_for(job.spec.parallelism));
         let requested = if wanted > granted { wanted } else { 0 };
         if scaling.requested_slots != requested {
             owner.note(|view| request_slots(view, &owner.id, owner.epoch, requested)).await;
             return Ok(None);
         }
-        let surplus = application
-            .task_managers
-            .len()
-            .saturating_sub(application.task_managers_for(job.spec.parallelism));
+        let surplus = application.task_managers.len().saturating_sub(job.wanted_task_managers(application));
         if (wanted < granted || surplus > 0) && layout.is_reached && !scaling.status.is_rescaling {
-            let tasks = self.tasks_of_task_managers(&application, layout).await?;
+            let tasks = self.tasks_of_task_managers(application, layout).await?;
             let mut count = tasks.iter().filter(|(tasks, _)| *tasks == 0).count();
             // With local recovery, Flink keeps each task beside its state, and may leave no TaskManager empty.
             if count == 0 && wanted == granted && self.may_move_tasks().await? {
@@ -63,7 +60,7 @@ impl Rescaler<'_> {
                 return Ok(None);
             }
         }
-        let limit = match scaling.shortage {
+        let limit = match scaling.shortage.clone() {
             _ if slots < granted => "not all of its TaskManagers are running".to_owned(),
             Some(shortage) => shortage,
             None => "no dispatcher has added TaskManagers".to_owned(),

@@ -48,7 +48,7 @@ pub(super) fn measure(
 ) -> Measurement {
     let parallelism: Vec<_> = reading.vertices.iter().map(|vertex| vertex.parallelism).collect();
     sample.totals.slots = reading.is_running.then(|| slots(&reading.vertices, &parallelism));
-    let (job, scaling) = job.map(|job| (job, job.scaling()))?;
+    let (job, scaling) = job.map(|job| (job, &job.scaling))?;
     let Some(policy) = &scaling.policy else {
         *autoscaler = Autoscaler::default();
         return None;
@@ -56,7 +56,10 @@ pub(super) fn measure(
     let each = job.application().and_then(|application| application.task_manager.slots.try_into().ok());
     let conditions = Conditions {
         policy,
-        fixed: &scaling.fixed.unwrap_or_else(|| fixed_operators(&reading.vertices, job.spec.parallelism)),
+        fixed: &scaling
+            .fixed
+            .clone()
+            .unwrap_or_else(|| fixed_operators(&reading.vertices, job.spec.parallelism)),
         baselines: &scaling.baselines,
         slots_per_step: each.unwrap_or(1),
         now_ms: now_ms(),

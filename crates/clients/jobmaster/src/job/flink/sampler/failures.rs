@@ -6,6 +6,7 @@ use flink_api::cluster::{Cluster, ClusterError};
 
 use crate::job::flink::departures::Departures;
 use crate::job::owner::Owner;
+use records::record::Job;
 
 /// Flink lists a failure for each region that it affects, within this time.
 const SAME_FAILURE_MS: u64 = 1000;
@@ -29,7 +30,7 @@ impl FailureCounter {
         cluster: &Cluster,
         restarts: Option<u64>,
     ) -> Result<usize, ClusterError> {
-        self.departures.observe(owner.cached().and_then(|job| job.application()));
+        self.departures.observe(owner.cached().as_ref().and_then(Job::application));
         if restarts.is_none() || restarts == self.restarts {
             return Ok(0);
         }

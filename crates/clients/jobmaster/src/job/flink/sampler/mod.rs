@@ -12,7 +12,7 @@ use flink_api::cluster::ClusterError;
 use job_guard::spec::AttemptDir;
 use records::jobs::report_problems;
 use records::progress::{Judge, Meter, OperatorSample, Reading, Sample};
-use records::record::{Job, JobRole, Problem, ProblemKind, root_cause};
+use records::record::{Job, JobKind, Problem, ProblemKind, root_cause};
 use records::scaling::Autoscaler;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
@@ -56,12 +56,12 @@ pub(super) async fn sample(
     let period = owner.node.options.config.flink_sample_interval;
     // A deployment can adopt the job of a run at any time.
     let job = loop {
-        match owner.cached().filter(|job| job.membership().is_some()) {
+        match owner.cached().filter(|job| job.membership.is_some()) {
             Some(job) => break owner.read().await.unwrap_or(job),
             None => sleep(ADOPTION_POLL).await,
         }
     };
-    let mut recorded = job.problems();
+    let mut recorded = job.problems.clone();
     if period.is_zero() {
         owner.note(|view| report_problems(view, &owner.id, owner.epoch, &[])).await;
         std::future::pending::<!>().await;
@@ -95,11 +95,11 @@ pub(super) async fn sample(
         tracing::trace!(job = %owner.id, reading = %serde_json::json!(reading), "sampled the job");
         let mut sample = meter.measure(&reading, now_ms());
         measurements.send_replace(autoscale::measure(&mut autoscaler, job.as_ref(), &reading, &mut sample));
-        let stall_timeout_ms = job.and_then(|job| job.state_policy().stall_timeout_ms);
+        let stall_timeout_ms = job.and_then(|job| job.state_policy.stall_timeout_ms);
         let found =
             judge.observe(&reading, &sample.totals, stall_timeout_ms, start.elapsed().as_millis() as u64);
         publisher.publish(sample.clone());
-        let is_same = found.iter().map(|(kind, _)| *kind).eq(recorded.iter().map(|problem| problem.kind));
+        let is_same = found.iter().map(|(kind, _)| *kind).eq(recorded.iter().map(|problem| *problem.kind));
         if is_same && explained_at.elapsed() < EXPLAIN_EVERY {
             continue;
         }
@@ -121,12 +121,12 @@ impl Sampler<'_> {
         sleep(FETCH_TIME).await;
         let restarts = cluster.restarts(id.as_str()).await?;
         let details = cluster.job_details(id.as_str()).await?;
-        let autoscaled = job.filter(|job| job.scaling().policy.is_some());
+        let autoscaled = job.filter(|job| job.scaling.policy.is_some());
         let mut vertices = self.vertices.read(self.owner, cluster, &details, autoscaled.is_some()).await?;
         let mut garbage_collection = None;
         if let Some(job) = autoscaled {
             let task_managers = add_subtask_times(cluster, id, &mut vertices).await?;
-            let among = (job.role() == JobRole::SessionJob).then_some(&task_managers[..]);
+            let among = (job.kind == JobKind::SessionJob).then_some(&task_managers[..]);
             garbage_collection = autoscale::garbage_collection(cluster, among).await;
         }
         Ok(Reading {

@@ -68,14 +68,14 @@ async fn a_checkpoint_follows_each_savepoint_so_that_a_restart_cannot_restore_ol
     let job = orders.until("a job", |record| record.job().is_some()).await.job().unwrap().clone();
     orders.until_sample("running tasks", |sample| sample.totals.slots == Some(2)).await;
     // A savepoint can be requested only after the node has recorded the job's checkpoint settings.
-    orders.until_job(&job, "its settings", |job| job.snapshots().interval_ms.is_some()).await;
+    orders.until_job(&job, "its settings", |job| job.snapshots.interval_ms.is_some()).await;
     orders.request_savepoint(&job).await;
     let path = orders.until_savepoint(&job).await;
-    let savepoint = orders.cluster.job(&job).await.snapshots().savepoints.pop().unwrap();
+    let savepoint = orders.cluster.job(&job).await.snapshots.savepoints.last().unwrap().clone();
     assert_eq!(savepoint.path, Some(path));
     orders
         .until_job(&job, "a later checkpoint", |job| {
-            job.snapshots().checkpoint.is_some_and(|last| last.id > savepoint.id)
+            job.snapshots.checkpoint.as_ref().is_some_and(|last| last.id > savepoint.id)
         })
         .await;
     orders.end().await;

@@ -28,7 +28,7 @@ use crate::keys::{
 use crate::names::JobId;
 use crate::parsed::{Changes, Parsed, mod_revision};
 use crate::plan::TxnBuilder;
-use crate::record::{Caps, Job, JobRole, NodeRef, Resources, TimeLimit};
+use crate::record::{Caps, Job, JobKind, NodeRef, Resources, TimeLimit};
 use crate::rejection::Rejection;
 use crate::secrets::{self, Cipher};
 use crate::time::Now;
@@ -247,7 +247,7 @@ impl Scheduler {
         }
         for key in self.quotas.update(view) {
             match self.quotas.get(&key) {
-                Some(quota) => self.accounts.caps.insert(key.user, quota.caps),
+                Some(quota) => self.accounts.caps.insert(key.user, *quota.caps),
                 None => self.accounts.caps.remove(&key.user),
             };
         }
@@ -363,8 +363,8 @@ impl Scheduler {
         if let Some(node) = job.node {
             self.fleet.hold(node, id, holding);
         }
-        if let JobRole::Standby(application) = job.record.role() {
-            self.standbys.insert(id.clone(), application);
+        if let JobKind::Standby(standby) = &job.record.kind {
+            self.standbys.insert(id.clone(), standby.application.clone());
         }
         let charge = *job.charge.insert(Caps::charge(holding.demand));
         let charged = self.accounts.sum_for(&job.record);
@@ -381,12 +381,13 @@ impl Scheduler {
         before: Option<(Tracked, bool)>,
         round: Round<'_>,
     ) -> Option<u64> {
-        let (record, options) = (job.record.clone(), job.record.options());
+        let record = job.record.clone();
+        let options = &record.options;
         let is_unprepared = record.application().is_some_and(|application| !application.prepared);
         let mut obstacle = lost_package(view, &record)
             .ok()
             .flatten()
-            .or_else(|| is_unprepared.then(|| UNPREPARED[usize::from(record.membership().is_some())].into()));
+            .or_else(|| is_unprepared.then(|| UNPREPARED[usize::from(record.membership.is_some())].into()));
         self.with_failed_start.extend((!record.unfit.is_empty()).then(|| id.clone()));
         if secrets::are_needed(&record) {
             self.with_secrets.insert(id.clone());
@@ -470,7 +471,10 @@ impl Scheduler {
                 Err(rejection) => return scheduled.skipped.push((id.clone(), rejection)),
             }
             let user = quotas::user_of(&job);
-            let demand = job.application().map_or_else(|| job.demand(), |it| it.total(job.spec.parallelism));
+            let demand = match &job.kind {
+                JobKind::Application(application) => application.total(job.spec.parallelism),
+                _ => job.demand(),
+            };
             quota =
                 self.accounts.caps_for(user, demand).and_then(|_| quotas::of_user(view, user)).map(|it| it.0);
         }

@@ -9,7 +9,7 @@ use ctl_client::{
     show,
 };
 use records::TriggerId;
-use records::record::{Job, JobState, display_wait_reason};
+use records::record::{Job, JobState};
 
 use super::item::{Item, Response};
 
@@ -87,7 +87,7 @@ async fn plan(item: &Item) -> Result<Response, Failure> {
     let Some(trigger) = response.check().clone() else { return Ok(response) };
     eprintln!("{item}: planning the job in run {trigger}");
     let job = until_ended(item, &trigger).await?;
-    let application = job.application().unwrap_or_default();
+    let application = job.application().cloned().unwrap_or_default();
     if job.state != JobState::Finished {
         response.obstacles().push(job.exit.map_or_else(|| job.state.as_str().to_owned(), |exit| exit.text));
     } else if application.graph_slots > 0 {
@@ -111,9 +111,9 @@ async fn until_ended(item: &Item, trigger: &TriggerId) -> Result<Job, Failure> {
                 .clone()
                 .ok_or_else(|| Failure::not_found(format!("run {trigger} was deleted")))?
                 .job;
-            has_started = job.deadline_ms().is_some();
+            has_started = job.deadline_ms.is_some();
             if let Some(reason) = job.waiting.as_ref().filter(|_| job.waiting != waiting) {
-                eprintln!("{item}: {}", show::one_line(&display_wait_reason(reason)));
+                eprintln!("{item}: {}", show::one_line(&reason.message()));
             }
             waiting.clone_from(&job.waiting);
             Ok(if job.state.is_terminal() {

@@ -187,7 +187,7 @@ pub(crate) async fn deleted(
     if let Some(job) = before.and_then(|it| it.row.job)
         && let Ok((job, _)) = globals.client().job(&job).await
     {
-        last = job.job.snapshots().latest().and_then(|latest| latest.path.clone()).or(last);
+        last = job.job.snapshots.latest().and_then(|latest| latest.path.clone()).or(last);
     }
     let state = last.map(|path| format!("; its last state is {path}")).unwrap_or_default();
     show::done(globals, format!("deleted deployment {name}{state}"))

@@ -70,8 +70,8 @@ pub(crate) async fn print(globals: &Globals, id: &JobId, options: &LogOptions) -
 /// Returns the job that runs a process of the application `id`.
 async fn job_of_process(globals: &Globals, id: &JobId, name: &str) -> Result<JobId, Failure> {
     let view = globals.client().load(Scope::default().and_key(&JobKey::new(id))).await?;
-    let application = find_job(&view, id)?.application();
-    let last = application
+    let last = find_job(&view, id)?
+        .application()
         .ok_or_else(|| Failure::usage(format!("--process: job {id} is not a Flink application")))?
         .last_number;
     let name = name.trim().to_ascii_lowercase();

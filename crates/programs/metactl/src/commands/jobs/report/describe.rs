@@ -33,7 +33,7 @@ pub(crate) async fn describe(globals: &Globals, id: &JobId, name: &TriggerId) ->
     let (trigger, report) = globals.client().job_with_run(id, name).await?;
     let submission = Submission::of(&report);
     let failed = LastFailure::of(&report);
-    let snapshots = report.job.as_ref().map(|job| job.job.snapshots()).filter(|it| it.latest().is_some());
+    let snapshots = report.job.as_ref().map(|job| &*job.job.snapshots).filter(|it| it.latest().is_some());
     let last_state = report.job.as_ref().and_then(|job| job.job.last_state());
     let (task_managers, standby) =
         match report.job.as_ref().map(|job| &job.job).filter(|job| job.is_application()) {
@@ -49,7 +49,7 @@ pub(crate) async fn describe(globals: &Globals, id: &JobId, name: &TriggerId) ->
             None => (None, None),
         };
     let script = match &report.job {
-        Some(job) if submission.has_inputs() && !job.job.role().is_auxiliary() => {
+        Some(job) if submission.has_inputs() && !job.job.kind.is_auxiliary() => {
             globals.client().script(&job.job.spec).await
         }
         _ => None,
@@ -82,7 +82,7 @@ pub(crate) async fn describe(globals: &Globals, id: &JobId, name: &TriggerId) ->
         show::line("")?;
         submission.print(&trigger, &report)?;
         print_script(script.as_deref(), script_error.as_deref())?;
-        snapshots.iter().try_for_each(print_snapshots)?;
+        snapshots.into_iter().try_for_each(print_snapshots)?;
         if let Some(path) = &last_state {
             show::line(format_args!(
                 "to continue from it, submit a run with --savepoint {}",

@@ -8,7 +8,6 @@ use ctl_client::{
 };
 use records::{
     TriggerId,
-    export::are_inputs_withheld,
     ownership::Owned,
     record::{ENV_PREFIX, Job, PackageRef, RestartStrategy, RunCode, RunOptions, StatedRequest},
 };
@@ -46,17 +45,17 @@ pub(crate) struct Submission {
 
 impl Submission {
     pub(crate) fn of(report: &Report) -> Self {
-        let (mut submission, extra) = match (&report.job, &report.run, &report.token) {
-            (Some(job), _, _) => (Self::of_job(&job.job), &job.job.extra),
+        let (mut submission, inputs_withheld) = match (&report.job, &report.run, &report.token) {
+            (Some(job), _, _) => (Self::of_job(&job.job), job.job.inputs_withheld),
             (None, Some(run), _) => {
                 let program = run.stated.has_jar().then(|| run.program.id.to_string());
                 let packages = names(&run.class_path);
-                let (started_by, code) = (run.started_by().map(str::to_owned), run.code());
+                let (started_by, code) = (run.started_by.clone(), run.code.clone());
                 let of_request = Self::of_request(&run.stated, run, run.accepted_at_ms);
-                (Self { started_by, program, packages, code, ..of_request }, &run.extra)
+                (Self { started_by, program, packages, code, ..of_request }, run.inputs_withheld)
             }
             (None, None, Some(token)) => {
-                (Self::of_request(&token.stated, token, token.accepted_at_ms), &token.extra)
+                (Self::of_request(&token.stated, token, token.accepted_at_ms), token.inputs_withheld)
             }
             (None, None, None) => return Self { options: report.options(), ..Self::default() },
         };
@@ -69,7 +68,7 @@ impl Submission {
         if let Some(name) = submission.code.as_ref().and_then(|code| code.jar.as_ref()?.name.clone()) {
             submission.jar = Some(name);
         }
-        if are_inputs_withheld(extra) {
+        if inputs_withheld {
             submission.arguments = None;
         }
         submission
@@ -84,7 +83,7 @@ impl Submission {
         let spec = &job.spec;
         Self {
             created_by: job.created_by().map(str::to_owned),
-            started_by: job.started_by().map(str::to_owned),
+            started_by: job.started_by.clone(),
             team: job.team().map(str::to_owned),
             accepted_at: Some(Timestamp(job.admitted_at_ms)),
             options: RunOptions::default(),
@@ -92,7 +91,7 @@ impl Submission {
             program: spec.jar_package().map(|package| package.id.to_string()),
             entry_class: spec.entry_class.clone(),
             packages: names(job.libraries()),
-            code: job.code(),
+            code: job.code.clone(),
             parallelism: job.parallelism(),
             engine: Some(spec.engine.as_str()),
             restart_strategy: Some(restart_strategy(&spec.restart)),
@@ -158,7 +157,10 @@ impl Submission {
             ("Savepoint", one(self.savepoint.clone())),
             ("Engine", one(self.engine.map(str::to_owned))),
             ("Mode", one(options.mode.map(|mode| mode.as_str().to_owned()))),
-            ("Flink version", one(report.job.as_ref().and_then(|job| job.job.application()?.version))),
+            (
+                "Flink version",
+                one(report.job.as_ref().and_then(|job| job.job.application()?.version.clone())),
+            ),
             ("Parallelism", one(self.parallelism.map(|count| count.to_string()))),
             ("Standby", one(options.standby.map(|count| count.to_string()))),
             ("Memory", one(options.memory.map(|memory| memory.to_string()))),

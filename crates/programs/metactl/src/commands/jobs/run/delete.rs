@@ -102,7 +102,7 @@ fn effect_of(state: &RunState) -> Effect {
 }
 
 fn still_running(trigger: &TriggerId, state: &RunState) -> String {
-    let stop = match state.job.as_ref().and_then(|job| job.job.membership()) {
+    let stop = match state.job.as_ref().and_then(|job| job.job.membership.clone()) {
         Some(member) => format!("deployment suspend {}", member.deployment),
         None => format!("run cancel {}", syntax::shell::quote(trigger.as_str())),
     };

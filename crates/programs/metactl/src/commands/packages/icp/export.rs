@@ -53,7 +53,7 @@ impl Export {
         let timed_out = || Failure::unavailable(format!("the export timed out after {:?}", self.timeout));
         tokio::time::timeout(self.timeout, work).await.map_err(|_| timed_out())??;
         let bytes: u64 = files.iter().map(|file| file.size).sum();
-        let (PackageId { name, version }, count, file) =
+        let (PackageId { name, version, .. }, count, file) =
             (&self.package, files.len(), self.file.display().to_string());
         let exported = json!({
             "name": name, "version": version, "digest": digest, "files": count, "bytes": bytes, "file": file,
@@ -70,7 +70,7 @@ impl Export {
         let spool = ctl_client::local::private::temp_dir()?;
         let at = spool.path().join("file");
         let listed: Vec<ListedFile> = manifest.files.iter().map(|file| listed(file, &at)).collect();
-        let content = Content { files: listed.clone(), directories: manifest.directories() };
+        let content = Content { files: listed.clone(), directories: manifest.directories.clone() };
         let list = List::new(&self.package.name, &self.package.version, digest, content);
         let mut writer = Writer::begin(&self.file, &list)?;
         for file in &listed {

@@ -37,7 +37,7 @@ pub(crate) struct Wait {
 impl Wait {
     pub(crate) async fn run(self, globals: &Globals) -> CommandResult {
         let on = globals.client().await_package(&self.package, &self.nodes, self.timeout).await?;
-        let PackageId { name, version } = &self.package;
+        let PackageId { name, version, .. } = &self.package;
         let ready = json!({ "name": name, "version": version, "status": "READY", "nodes": on });
         show::result(globals, &ready, format!("{} READY on {}", self.package, on.join(",")))
     }

@@ -68,7 +68,7 @@ pub(super) fn size_of(job: &Job) -> Result<BTreeMap<String, String>, String> {
         .configuration
         .keys()
         .filter_map(|key| LaunchSettings::variable_of(key, process.spec.engine));
-    let secrets = job.options().secret_env;
+    let secrets = &job.options.secret_env;
     if let Some(name) = variables.chain(secrets.keys().map(String::as_str)).find(|name| is_read(name)) {
         return Err(format!("the run sets the variable {name}"));
     }

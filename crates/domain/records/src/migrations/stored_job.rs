@@ -1,4 +1,4 @@
-//! Reads a job that was stored with a *hold*.
+//! Completes a job that was just decoded: it derives the kind from the engine, and removes a *hold*.
 //!
 //! Releases up to 0.6.0 hid a job that requires capabilities from the dispatchers that knew none. They stored it with a
 //! restart delay that never ends, and with its real delay in another field. A [`Job`] in memory has its real delay.
@@ -6,7 +6,7 @@
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::record::Job;
+use crate::record::{Job, JobKind};
 
 /// The stored `pause_ms` of a held job: the largest integer that every JSON parser reads exactly.
 const HOLD_MS: u64 = (1 << 53) - 1;
@@ -26,6 +26,9 @@ impl Serialize for Job {
 impl<'de> Deserialize<'de> for Job {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let mut job = Job::deserialize(deserializer)?;
+        if job.kind == JobKind::Process {
+            job.kind = JobKind::of(job.spec.engine);
+        }
         let real_pause = job.extra.remove(REAL_PAUSE).unwrap_or_default();
         let real_pause = Option::deserialize(real_pause)
             .map_err(|error| D::Error::custom(format_args!("field `{REAL_PAUSE}`: {error}")))?;
