@@ -99,6 +99,13 @@ pub struct OpenEnum<T> {
     later_name: Option<Box<str>>,
 }
 
+impl<T> OpenEnum<T> {
+    /// True if this release does not know the stored variant.
+    pub(crate) fn is_of_later_release(&self) -> bool {
+        self.later_name.is_some()
+    }
+}
+
 impl<T> From<T> for OpenEnum<T> {
     fn from(known: T) -> Self {
         Self { known, later_name: None }

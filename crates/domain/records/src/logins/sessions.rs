@@ -90,7 +90,7 @@ pub fn session_of_token(
     (user, role): (&str, UserRole),
     validity_ms: Range<u64>,
 ) -> Token {
-    let session = Token {
+    Token {
         name: user.to_owned(),
         role,
         hash: secret.hash().to_hex().to_string(),
@@ -101,8 +101,7 @@ pub fn session_of_token(
         attested: None,
         token_id: Some(token.id.clone()),
         extra: Default::default(),
-    };
-    session
+    }
 }
 
 /// Like [`create_session`], for a given record. `lease` must last until the session expires.

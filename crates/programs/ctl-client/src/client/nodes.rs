@@ -84,7 +84,7 @@ pub enum Presence {
         /// The labels by which jobs select nodes.
         labels: BTreeMap<String, String>,
         /// Which resource limits the node enforces.
-        enforcement: Enforcement,
+        enforcement: Box<Enforcement>,
         /// The node's Java version.
         java: Option<String>,
         /// What the process has found wrong with itself, by kind.
@@ -313,7 +313,7 @@ fn registered(view: &View, reported: &BTreeMap<String, Resources>) -> Result<Vec
             cpus: Cpus::from_millis(load.capacity.cpu_millis),
             cpus_used: Cpus::from_millis(load.used.cpu_millis),
             labels: node.labels.clone(),
-            enforcement: node.offer.enforcement.clone(),
+            enforcement: Box::new(node.offer.enforcement.clone()),
             capabilities: node.capabilities.clone(),
             faults: node.faults.clone(),
             java: node.java,

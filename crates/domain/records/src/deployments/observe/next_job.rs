@@ -12,7 +12,7 @@ impl Draft<'_> {
         let Some(next) = self.record.next.clone() else { return Ok(()) };
         let job = self.view.get(&JobKey::new(&next.job))?;
         if let Some(application) = job.as_ref().and_then(|job| job.application()) {
-            self.note_graph(next.clone(), &application);
+            self.note_graph(next.clone(), application);
         }
         if job.as_ref().is_some_and(|job| !job.state.is_terminal()) {
             return Ok(());

@@ -214,8 +214,9 @@ pub(in crate::record) fn serialize<S: Serializer>(
 ) -> Result<S::Ok, S::Error> {
     let mut stored = StoredReason { waiting: None, wait_cause: None };
     if let Some(WaitReason { cause, text, extra }) = reason.clone() {
-        let is_default =
-            cause == OpenEnum::from(WaitCause::Other) && cause == WaitCause::of_stored_text(&text);
+        let is_default = cause == WaitCause::Other
+            && !cause.is_of_later_release()
+            && cause == WaitCause::of_stored_text(&text);
         if !is_default {
             stored.wait_cause =
                 Some(StoredCause { kind: cause, text_digest: fingerprint(text.bytes()), extra });

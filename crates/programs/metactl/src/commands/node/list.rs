@@ -146,7 +146,7 @@ fn resources(presence: &Presence) -> [String; 4] {
             labels,
             enforcement,
             ..
-        } if *enforcement != Enforcement::default() => {
+        } if **enforcement != Enforcement::default() => {
             let memory = [memory_bytes_used, memory_bytes].map(|bytes| show::size(*bytes).replace(' ', ""));
             [
                 memory.join("/"),
