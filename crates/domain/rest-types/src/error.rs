@@ -8,7 +8,7 @@ use crate::FileRow;
 /// An error response. The header `x-error-code` has the code of an error from the dispatcher, if it has one.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[schema(as = Rejected)]
+#[schema(as = Refused)]
 pub struct ErrorResponse {
     /// The error messages. Show the first one to the user.
     pub errors: Vec<String>,
