@@ -21,6 +21,11 @@ pub struct UnknownFields(Option<Box<Extra>>);
 impl UnknownFields {
     /// The unknown fields of a value that this release creates.
     pub const NONE: Self = Self(None);
+
+    /// A value that equals its default may still have unknown fields, and must then be stored.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
 }
 
 impl Serialize for UnknownFields {

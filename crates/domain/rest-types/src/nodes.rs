@@ -93,7 +93,7 @@ impl NodeRow {
             awaited_packages: 0,
             incarnation: of.incarnation,
             rest_url: node.rest_url(),
-            capabilities: node.capabilities.clone(),
+            capabilities: node.capabilities.without_retired(),
             faults: node.faults.clone(),
             roles: node.roles,
             rest_address: node.rest_address,

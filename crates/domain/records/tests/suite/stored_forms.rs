@@ -205,6 +205,17 @@ fn with<T: Record>(stored: &str, name: &str, value: Value) -> Result<T, RecordEr
     from_bytes(record.to_string().as_bytes())
 }
 
+#[test]
+fn an_object_that_has_only_unknown_fields_is_kept() {
+    let later = json!({ "later": 1 });
+    for name in ["history", "snapshots", "tracking", "state_policy", "scaling"] {
+        assert_eq!(json!(with::<Job>(JOB, name, later.clone()).unwrap())[name]["later"], 1, "{name}");
+    }
+    for name in ["security", "offer", "settings"] {
+        assert_eq!(json!(with::<Node>(NODE, name, later.clone()).unwrap())[name]["later"], 1, "{name}");
+    }
+}
+
 #[track_caller]
 fn assert_checked<T: Record>(stored: &str, names: &str) {
     for name in names.split(' ') {

@@ -314,7 +314,7 @@ fn registered(view: &View, reported: &BTreeMap<String, Resources>) -> Result<Vec
             cpus_used: Cpus::from_millis(load.used.cpu_millis),
             labels: node.labels.clone(),
             enforcement: Box::new(node.offer.enforcement.clone()),
-            capabilities: node.capabilities.clone(),
+            capabilities: node.capabilities.without_retired(),
             faults: node.faults.clone(),
             java: node.java,
             single_enable: node.single_enable,

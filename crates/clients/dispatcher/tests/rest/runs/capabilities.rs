@@ -73,3 +73,13 @@ async fn a_system_property_needs_its_capability_and_gets_no_warning() {
     assert_eq!(serde_json::from_str::<Value>(&job).unwrap()["requires"], json!(["system-properties"]));
     cluster.stop().await;
 }
+
+#[tokio::test]
+async fn the_list_of_nodes_omits_the_retired_capabilities_that_are_stored() {
+    let cluster = Cluster::with_dispatchers(1).await;
+    let listed = cluster.get(D1, "/nodes").await.json["nodes"][0].clone();
+    let stored = cluster.record(&format!("/node/{}", listed["node"].as_str().unwrap()));
+    assert!(stored.contains("\"autoscaling\""), "{stored}");
+    assert_eq!(listed["capabilities"], json!(["ledgers"]));
+    cluster.stop().await;
+}

@@ -301,7 +301,7 @@ pub struct Job {
     #[serde(rename = "flinks_parallelism", default, skip_serializing_if = "is_default")]
     pub(crate) uses_flinks_parallelism: bool,
     /// The events that the other fields no longer show.
-    #[serde(default, skip_serializing_if = "is_default")]
+    #[serde(default, skip_serializing_if = "Log::has_nothing_to_store")]
     pub(crate) history: Log,
     /// When the job's time limit ends, in Unix milliseconds, once main() has started.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -30,6 +30,12 @@ pub(crate) struct Log {
     pub extra: UnknownFields,
 }
 
+impl Log {
+    pub(in crate::record) fn has_nothing_to_store(&self) -> bool {
+        *self == Self::default() && self.extra.is_empty()
+    }
+}
+
 /// An event in its stored form. `at` is in Unix milliseconds, and 0 if the writer did not know the time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

@@ -93,6 +93,12 @@ pub struct Offer {
     pub extra: UnknownFields,
 }
 
+impl Offer {
+    pub(in crate::record) fn has_nothing_to_store(&self) -> bool {
+        *self == Self::default() && self.extra.is_empty()
+    }
+}
+
 /// How a node enforces the limits of a job.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]

@@ -120,6 +120,12 @@ impl Capabilities {
         self.names.is_empty() && self.retired.is_empty()
     }
 
+    /// Returns the set that listings show. It lacks the retired names, which every process has.
+    #[must_use]
+    pub fn without_retired(&self) -> Self {
+        Self { names: self.names.clone(), retired: Vec::new() }
+    }
+
     /// Returns true if the set has this capability.
     pub fn contains(&self, capability: Capability) -> bool {
         self.names.contains(capability.as_str())

@@ -90,7 +90,7 @@ pub struct Node {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub flink_line: Option<String>,
     /// How the process protects its ports.
-    #[serde(default, skip_serializing_if = "is_default")]
+    #[serde(default, skip_serializing_if = "SecurityStatus::has_nothing_to_store")]
     pub security: SecurityStatus,
     /// Why the node cannot store packages and output, if it reports that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -102,7 +102,7 @@ pub struct Node {
     #[serde(default, skip_serializing_if = "is_default")]
     pub accounts: Vec<u32>,
     /// What the node offers to jobs besides its slots.
-    #[serde(default, skip_serializing_if = "is_default")]
+    #[serde(default, skip_serializing_if = "Offer::has_nothing_to_store")]
     pub offer: Offer,
     /// The labels that runs can require: `node.labels`.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -123,7 +123,7 @@ pub struct Node {
     #[serde(default, skip_serializing_if = "is_default")]
     pub faults: BTreeMap<String, String>,
     /// The process's values of the config keys that act on the whole cluster.
-    #[serde(default, skip_serializing_if = "is_default")]
+    #[serde(default, skip_serializing_if = "Settings::has_nothing_to_store")]
     pub settings: Settings,
     /// `https` if the REST API uses TLS. `rest_address` has no scheme.
     #[serde(default, skip_serializing_if = "Option::is_none")]

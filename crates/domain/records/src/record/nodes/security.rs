@@ -37,6 +37,12 @@ pub struct SecurityStatus {
     pub extra: UnknownFields,
 }
 
+impl SecurityStatus {
+    pub(in crate::record) fn has_nothing_to_store(&self) -> bool {
+        *self == Self::default() && self.extra.is_empty()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use kv_client::record::from_bytes;

@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use super::node::{Node, Role};
 use super::settings::Settings;
-use crate::stored::is_default;
 
 /// The last registration under a node name. [`crate::nodes::departed`] describes its life cycle.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,7 +36,7 @@ pub struct NodeSeen {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) reservation: Option<Reservation>,
     /// The process's settings that decide what is deleted. They stay in effect while it restarts.
-    #[serde(default, skip_serializing_if = "is_default")]
+    #[serde(default, skip_serializing_if = "Settings::has_nothing_to_store")]
     pub settings: Settings,
     /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]

@@ -38,4 +38,8 @@ impl Settings {
         self.values.retain(|key, _| self.caution.contains_key(key));
         self
     }
+
+    pub(in crate::record) fn has_nothing_to_store(&self) -> bool {
+        *self == Self::default() && self.extra.is_empty()
+    }
 }

@@ -268,7 +268,7 @@ fn lacks_limits(node: &Node) -> bool {
 }
 
 fn lacks_port_range(node: &Node) -> bool {
-    let capabilities = node.capabilities.clone();
+    let capabilities = &node.capabilities;
     capabilities.contains(Capability::FLINK_APPLICATIONS) && !capabilities.contains(Capability::PORT_RANGE)
 }
 
