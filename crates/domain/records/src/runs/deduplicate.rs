@@ -22,7 +22,7 @@ use crate::view::View;
 
 /// Looks up an earlier request with this trigger id, and returns `None` if the run can be admitted. Fails with
 /// [`Class::Different`], naming the fields, if the requests differ, and with [`Class::Deleted`] while a tombstone
-/// exists. Another user's trigger id fails as in [`Actor::check_run`]. Scope: [`crate::Scope::run`].
+/// exists. Another user's trigger id fails as in [`crate::ownership::Actor::check_run`]. Scope: [`crate::Scope::run`].
 pub fn find_admitted(view: &View, submission: &Submission) -> Result<Option<Admitted>, Rejection> {
     let Submission { trigger, stated, actor, .. } = submission;
     let options = &submission.options.clone().validated()?;

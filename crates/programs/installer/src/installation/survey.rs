@@ -238,7 +238,7 @@ fn running(text: &str, endpoints: &str) -> Option<Running> {
     Some(Running { instance, has_installed_binary: words.next()? == "installed", endpoints })
 }
 
-/// The hosts that have been read, by [`same_host`].
+/// The hosts that have been read, by `same_host`.
 #[derive(Debug, Clone, Default)]
 pub struct Survey {
     /// The directory of the units' configs, if systemd runs the processes.

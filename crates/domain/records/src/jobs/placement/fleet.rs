@@ -23,7 +23,7 @@ const MAINTENANCE_MS: u64 = 24 * 3600 * 1000;
 /// The nodes in the orders that jobs of one shape need.
 #[derive(Debug)]
 struct ShapeIndex {
-    /// For each node, [`Server::suits`].
+    /// For each node, [`LiveNode::suits`].
     suits: Vec<bool>,
     is_satisfiable: bool,
     /// The nodes with enough free capacity, by their free slots and the hash of their names.
