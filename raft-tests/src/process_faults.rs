@@ -120,7 +120,8 @@ fn find_victim(cluster: &Cluster, victim: Victim, rng: &mut impl RngExt) -> Opti
         Victim::Guard => {
             let jobmasters = processes(cluster, "jobmaster-").into_iter();
             let guards = jobmasters
-                .flat_map(|(name, pid)| children(pid).into_iter().map(move |guard| (name.clone(), guard)));
+                .flat_map(|(name, pid)| children(pid).into_iter().map(move |guard| (name.clone(), guard)))
+                .filter(|(_, guard)| !probes_java(*guard));
             pick(&guards.collect::<Vec<_>>(), rng)
         }
         Victim::Leader => {
@@ -151,6 +152,13 @@ impl ActiveFault {
             }),
         }
     }
+}
+
+/// True for the guard of a node's test of `java`. Without that test's result, the node uses argument files, which the
+/// stand-in for Java cannot read.
+fn probes_java(guard: u32) -> bool {
+    std::fs::read_to_string(format!("/proc/{guard}/cmdline"))
+        .is_ok_and(|line| line.contains("argument-file-test"))
 }
 
 fn processes(cluster: &Cluster, prefix: &str) -> Vec<(String, u32)> {
