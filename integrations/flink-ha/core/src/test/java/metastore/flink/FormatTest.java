@@ -38,8 +38,8 @@ class FormatTest {
         assertThat(stored).isEqualTo(Files.readAllLines(Replica.REPOSITORY.resolve("integrations/flink-ha/testdata/v1.txt")));
 
         // Dispatchers and nodes are tested with this file.
-        String leader = Files.readString(Replica.REPOSITORY.resolve("crates/domain/records/testdata/flink-leader.json"));
-        JsonNode read = Json.parse(leader);
+        String sample = Files.readString(Replica.REPOSITORY.resolve("crates/domain/records/testdata/flink-leader.json"));
+        JsonNode read = Json.parse(sample);
         JsonNode written = Json.parse(backend.store.get(keys.leader()).get().value);
         assertThat(written.fieldNames()).toIterable().containsExactlyElementsOf(() -> read.fieldNames());
         assertThat(written.get("rest")).isEqualTo(read.get("rest"));
