@@ -11,8 +11,17 @@ pub(crate) const JSON_CONTENT_TYPE: &str = "application/json; charset=UTF-8";
 
 /// Builds a response with a JSON body.
 pub fn json(status: StatusCode, body: &impl Serialize) -> Response {
+    json_text(status, to_json(body))
+}
+
+/// Serializes a response body.
+pub fn to_json(body: &impl Serialize) -> String {
     // Response bodies are structs and maps with string keys, which always serialize.
-    let text = serde_json::to_vec(body).unwrap_or_else(|_| b"{}".to_vec());
+    serde_json::to_string(body).unwrap_or_else(|_| "{}".to_owned())
+}
+
+/// Builds a response with a body that is already serialized.
+pub fn json_text(status: StatusCode, text: String) -> Response {
     let mut response = Response::new(Body::from(text));
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(JSON_CONTENT_TYPE));

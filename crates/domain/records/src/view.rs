@@ -342,4 +342,9 @@ impl Scope {
     pub fn ranges(&self) -> &[KeyRange] {
         &self.ranges
     }
+
+    /// Like [`Self::ranges`], without a copy.
+    pub fn into_ranges(self) -> Vec<KeyRange> {
+        self.ranges
+    }
 }

@@ -1,12 +1,13 @@
 //! Writes the audit line of a request that is denied or may change state.
 
+use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::response::Response;
 use flink_api::RestError;
-use http::StatusCode;
 use http::request::Parts;
+use http::{Method, StatusCode, Uri};
 use records::record::RunCode;
 use records::tokens::TOKEN_PREFIX;
 use server_runtime::audit::Audit;
@@ -33,48 +34,74 @@ const LOGGED_PARAMETERS: [&str; 14] = [
     "without-state",
 ];
 
+/// Describes a request in an error or an audit line. Most requests get neither, so the text is built on demand.
+#[derive(Debug, Clone)]
+pub(super) struct Action {
+    method: Method,
+    uri: Uri,
+}
+
+impl Action {
+    pub(crate) fn of(head: &Parts) -> Self {
+        Self { method: head.method.clone(), uri: head.uri.clone() }
+    }
+
+    pub(crate) fn query(&self) -> Option<&str> {
+        self.uri.query()
+    }
+
+    fn method(&self) -> String {
+        without_tokens(self.method.as_str())
+    }
+
+    fn resource(&self) -> String {
+        let is_logged = |pair: &&str| LOGGED_PARAMETERS.contains(&pair.split('=').next().unwrap_or_default());
+        let query: Vec<_> = self.query().unwrap_or_default().split('&').filter(is_logged).collect();
+        let separator = if query.is_empty() { "" } else { "?" };
+        without_tokens(&format!("{}{separator}{}", self.uri.path(), query.join("&")))
+    }
+}
+
+impl fmt::Display for Action {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.method(), self.resource())
+    }
+}
+
 /// The fields of a request that the audit log records.
 #[derive(Debug, Clone)]
 pub(super) struct AuditedRequest {
     peer: Option<SocketAddr>,
-    method: String,
-    resource: String,
+    action: Action,
     pub caller: Option<Arc<Caller>>,
 }
 
 impl AuditedRequest {
     pub(crate) fn new(head: &Parts, peer: Option<SocketAddr>) -> Self {
-        let is_logged = |pair: &&str| LOGGED_PARAMETERS.contains(&pair.split('=').next().unwrap_or_default());
-        let query: Vec<_> = head.uri.query().unwrap_or_default().split('&').filter(is_logged).collect();
-        let separator = if query.is_empty() { "" } else { "?" };
-        let resource = without_tokens(&format!("{}{separator}{}", head.uri.path(), query.join("&")));
-        Self { peer, method: without_tokens(head.method.as_str()), resource, caller: None }
-    }
-
-    /// Describes the request in an error.
-    pub(crate) fn action(&self) -> String {
-        format!("{} {}", self.method, self.resource)
+        Self { peer, action: Action::of(head), caller: None }
     }
 
     pub(crate) fn allowed(&self, detail: &str) {
-        self.line().allowed(detail);
+        self.log(|line| line.allowed(detail));
     }
 
     /// Like [`Self::allowed`], for a user who had no credential before the request.
     pub(crate) fn allowed_for(&self, user: &str, role: &str, detail: &str) {
-        self.line().by(user, role).allowed(detail);
+        self.log(|line| line.by(user, role).allowed(detail));
     }
 
     pub(crate) fn denied(&self, denial: &Denial) {
         let detail = denial.detail.as_ref().map(|detail| format!(" ({detail})")).unwrap_or_default();
-        self.line().denied(&without_tokens(&format!("{}{detail}", denial.error)));
+        self.log(|line| line.denied(&without_tokens(&format!("{}{detail}", denial.error))));
     }
 
-    fn line(&self) -> Audit<'_> {
-        let line = Audit::new("rest", self.peer, &self.method, &self.resource);
-        self.caller
-            .as_ref()
-            .map_or(line, |caller| line.by(&caller.name, caller.role.map_or("", |role| role.name())))
+    fn log(&self, write: impl FnOnce(Audit<'_>)) {
+        let (method, resource) = (self.action.method(), self.action.resource());
+        let line = Audit::new("rest", self.peer, &method, &resource);
+        write(match &self.caller {
+            Some(caller) => line.by(&caller.name, caller.role.map_or("", |role| role.name())),
+            None => line,
+        });
     }
 }
 
@@ -103,7 +130,7 @@ impl PendingChange {
                 let code =
                     response.extensions().get::<RunCode>().map(|code| without_tokens(&code.to_string()));
                 let detail = without_tokens(&format!("{}{object}", response.status()));
-                request.line().with_code(code.as_deref()).allowed(&detail);
+                request.log(|line| line.with_code(code.as_deref()).allowed(&detail));
             }
         }
     }
@@ -112,7 +139,7 @@ impl PendingChange {
 impl Drop for PendingChange {
     fn drop(&mut self) {
         if let Some(request) = self.0.take() {
-            request.line().allowed("outcome unknown: the client disconnected");
+            request.allowed("outcome unknown: the client disconnected");
         }
     }
 }

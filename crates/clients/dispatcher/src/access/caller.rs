@@ -8,6 +8,7 @@ use records::record::{Token, UserRole};
 use records::tokens::{Secret, TOKEN_PREFIX};
 use tls_kit::Role;
 
+use super::audit::Action;
 use super::denial::Denial;
 use super::policy::Access;
 
@@ -87,19 +88,13 @@ impl Caller {
     }
 
     /// Checks the caller's role. A submitter of any team passes for a submitter, and [`super::teams`] then checks the
-    /// team. `action` describes the request in the error.
-    pub(crate) fn authorize(
-        &self,
-        actor: &Actor,
-        access: Access,
-        query: Option<&str>,
-        action: &str,
-    ) -> Result<(), Denial> {
+    /// team.
+    pub(crate) fn authorize(&self, actor: &Actor, access: Access, action: &Action) -> Result<(), Denial> {
         let needed = match access {
             Access::Open | Access::Login | Access::Ticket => return Ok(()),
             Access::AnyRole if self.role.is_some() => return Ok(()),
             Access::ViewerOrDispatcher
-                if self.role == Some(Role::Dispatcher) && query == Some("local=true") =>
+                if self.role == Some(Role::Dispatcher) && action.query() == Some("local=true") =>
             {
                 return Ok(());
             }

@@ -75,7 +75,7 @@ impl InFlight {
         let has_lost_a_role = caller.user_role() < self.role
             || self.actor.teams().any(|(team, role)| !actor.has_team_role(team, role));
         // The handler of a change or a list has decided by all roles. A wait for changes returns no record.
-        let is_list = self.target.records.is_empty() && self.target.route != "/records/changes";
+        let is_list = self.target.records().is_empty() && self.target.route() != "/records/changes";
         // Ownership is checked only at the admission.
         let is_for_owner = matches!(self.target.rule.access, Access::Owner(_));
         if has_lost_a_role && (self.target.rule.is_change || is_list || is_for_owner) {
@@ -113,6 +113,7 @@ impl InFlight {
     /// Returns the output of `work` if the caller still has access when it completes.
     async fn while_valid<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Denial> {
         let output = tokio::select! {
+            biased;
             output = work => output,
             denial = self.invalidated() => return Err(denial),
         };

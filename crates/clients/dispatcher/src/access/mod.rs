@@ -181,7 +181,7 @@ impl Gate {
         if rule.is_change {
             let pending = PendingChange::new(audit);
             let outcome = match in_flight {
-                Some(in_flight) => in_flight.change(request, next).await,
+                Some(in_flight) => Box::pin(in_flight.change(request, next)).await,
                 None => Ok(next.run(request).await),
             };
             pending.finish(&outcome);
@@ -241,10 +241,10 @@ impl Gate {
             let text = "the path has an empty or dot segment, or a reserved character in a segment";
             return Err(bad_request(text).into());
         }
-        let target = Target::of(head, rule, audit.action()).await;
+        let target = Target::of(head, rule).await;
         let mut actor = teams::authorize(&self.app, &caller, &target).await?;
         if let (Access::Owner(object), true) = (access, actor.is_restricted()) {
-            owners::check(&self.app, &actor, object, head).await.map_err(RestError::from)?;
+            Box::pin(owners::check(&self.app, &actor, object, head)).await.map_err(RestError::from)?;
         }
         if target.creates {
             actor = Box::pin(teams::choose(&self.app, actor, head)).await.map_err(RestError::from)?;

@@ -10,21 +10,18 @@ use records::keys::{
 use records::ownership::OwnedKey;
 use records::{PackageId, Scope, TriggerId};
 
+use super::audit::Action;
 use super::policy::{self, Object, Rule};
 use crate::params::{job_id_in_path, path_parameter};
 use crate::state::Freshness;
 
 pub(super) struct Target {
-    /// The template that matched, or nothing for the fallback.
-    pub route: String,
+    route: Option<MatchedPath>,
+    parameters: Option<RawPathParams>,
     pub rule: Rule,
-    /// Describes the request in an error.
-    pub action: String,
-    pub query: Option<String>,
+    pub action: Action,
     /// True if the request is made for a team or for its user.
     pub creates: bool,
-    /// The records that can stand for the object in the path. The first that exists has its owner.
-    pub records: Vec<NamedRecord>,
 }
 
 pub(super) struct NamedRecord {
@@ -34,17 +31,29 @@ pub(super) struct NamedRecord {
 }
 
 impl Target {
-    pub(crate) async fn of(head: &mut Parts, rule: Rule, action: String) -> Self {
-        let route = route_of(head).unwrap_or_default().to_owned();
-        let object = policy::object_of(&route).zip(parameters(head).await);
-        let records =
-            object.and_then(|(object, parameters)| records_of(object, &parameters)).unwrap_or_default();
-        let (query, creates) = (head.uri.query().map(Into::into), policy::creates(&head.method, &route));
-        Self { route, rule, action, query, creates, records }
+    pub(crate) async fn of(head: &mut Parts, rule: Rule) -> Self {
+        Self {
+            parameters: parameters(head).await,
+            route: head.extensions.get().cloned(),
+            rule,
+            action: Action::of(head),
+            creates: policy::creates(&head.method, route_of(head).unwrap_or_default()),
+        }
+    }
+
+    /// Returns the template that matched, or nothing for the fallback.
+    pub(crate) fn route(&self) -> &str {
+        self.route.as_ref().map_or("", MatchedPath::as_str)
+    }
+
+    /// Returns the records that can stand for the object in the path. The first that exists has its owner.
+    pub(crate) fn records(&self) -> Vec<NamedRecord> {
+        let object = policy::object_of(self.route()).zip(self.parameters.as_ref());
+        object.and_then(|(object, parameters)| records_of(object, parameters)).unwrap_or_default()
     }
 
     pub(crate) fn freshness(&self) -> Freshness {
-        Query::parse(self.query.as_deref()).map_or(Freshness::Linearizable, |query| Freshness::of(&query))
+        Query::parse(self.action.query()).map_or(Freshness::Linearizable, |query| Freshness::of(&query))
     }
 }
 

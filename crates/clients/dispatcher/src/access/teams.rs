@@ -4,6 +4,8 @@
 use flink_api::RestError;
 use http::StatusCode;
 use http::request::Parts;
+use kv_client::TypedKey as _;
+use kv_types::RangeRequest;
 use records::audience::Audience;
 use records::frozen::reject_if_frozen;
 use records::keys::{DeploymentKey, FrozenKey, NameKey, PackageKey, ScheduleKey, SecretKey, TeamKey};
@@ -29,12 +31,15 @@ fn forbidden(text: String) -> ApiError {
 /// Returns the caller as an actor, if their current role and teams let them use the route and see its object.
 pub(super) async fn authorize(app: &AppState, caller: &Caller, target: &Target) -> Result<Actor, Denial> {
     let actor = actor_of(app, caller, target).await.map_err(RestError::from)?;
-    if caller.needs_team && actor.teams().next().is_none() && target.route != "/sso/logout" {
+    if caller.needs_team && actor.teams().next().is_none() && target.route() != "/sso/logout" {
         return Err(Denial::ended_session(&caller.name, "the user has no role and is in no team"));
     }
-    caller.authorize(&actor, target.rule.access, target.query.as_deref(), &target.action)?;
+    caller.authorize(&actor, target.rule.access, &target.action)?;
     check_unfrozen(app, caller, target).await.map_err(RestError::from)?;
-    check_visible(app, &actor.audience(), target).await.map_err(RestError::from)?;
+    let audience = actor.audience();
+    if audience.is_limited() {
+        Box::pin(check_visible(app, &audience, target)).await.map_err(RestError::from)?;
+    }
     Ok(actor)
 }
 
@@ -42,16 +47,23 @@ pub(super) async fn authorize(app: &AppState, caller: &Caller, target: &Target) 
 async fn check_unfrozen(app: &AppState, caller: &Caller, target: &Target) -> Result<(), ApiError> {
     let is_limited = caller.user_role().is_some_and(|role| role != UserRole::Admin);
     // No dispatcher registers in a frozen cluster, and the alert about the freeze needs its scrapes.
-    if !is_limited || app.session().is_ok() || target.route.starts_with("/metrics") {
+    if !is_limited || app.session().is_ok() || target.route().starts_with("/metrics") {
         return Ok(());
     }
     // Every replica of a restored cluster starts with the marker, so a stale read cannot miss it.
-    Ok(reject_if_frozen(&app.view(Scope::default().and_all::<FrozenKey>(), Freshness::Stale).await?)?)
+    let markers =
+        RangeRequest { count_only: true, serializable: true, ..RangeRequest::prefix(FrozenKey::PREFIX) };
+    if app.piece(markers).await?.value.count == 0 {
+        return Ok(());
+    }
+    Ok(reject_if_frozen(
+        &Box::pin(app.view(Scope::default().and_all::<FrozenKey>(), Freshness::Stale)).await?,
+    )?)
 }
 
 /// Returns the caller as an actor with their rights in the teams.
 async fn actor_of(app: &AppState, caller: &Caller, target: &Target) -> Result<Actor, ApiError> {
-    let (actor, route) = (caller.actor(), target.route.as_str());
+    let (actor, route) = (caller.actor(), target.route());
     let Some(role) = caller.user_role() else { return Ok(actor) };
     // A provider may let its users choose their names.
     if route.starts_with("/metrics")
@@ -64,7 +76,7 @@ async fn actor_of(app: &AppState, caller: &Caller, target: &Target) -> Result<Ac
     let rights = match app.cached_teams().as_deref().map(rights_in) {
         // During an outage the records come from a replica, which may be ahead of the watch cache.
         Some(_) if app.online.is_some() && role != UserRole::Admin => {
-            rights_in(&Teams::of(&app.fresh(teams::scope()).await?)?)
+            rights_in(&Teams::of(&Box::pin(app.fresh(teams::scope())).await?)?)
         }
         // Only a membership depends on the store, so other holders of certificates are served while it is unavailable.
         Some(rights)
@@ -83,21 +95,18 @@ async fn actor_of(app: &AppState, caller: &Caller, target: &Target) -> Result<Ac
 
 /// True if the response is no newer than the watch cache, or is status that may be stale.
 fn accepts_stale_teams(app: &AppState, target: &Target) -> bool {
-    let is_status = !target.rule.is_change && policy::shows_only_status(Some(&target.route));
+    let is_status = !target.rule.is_change && policy::shows_only_status(Some(target.route()));
     let wants_stale_status = is_status && target.freshness() == Freshness::Stale;
-    target.route == "/metrics" || (wants_stale_status && app.contact.outage_ms().is_some())
+    target.route() == "/metrics" || (wants_stale_status && app.contact.outage_ms().is_some())
 }
 
 /// Fails with 403 if the path names an object of a private team that the audience lacks.
 async fn check_visible(app: &AppState, audience: &Audience, target: &Target) -> Result<(), ApiError> {
-    if !audience.is_limited() {
-        return Ok(());
-    }
-    for NamedRecord { key, scope, description } in &target.records {
+    for NamedRecord { key, scope, description } in target.records() {
         let mut view = app.mirror.views().borrow().clone();
         // The watch cache may not have a new record yet, or during an outage its new owner.
         if app.online.is_some() || view.snapshot().get(key.as_bytes()).is_none() {
-            view = app.fresh(scope.clone()).await?;
+            view = app.view_of_keys(scope, Freshness::Linearizable).await?;
         }
         match view.snapshot().get(key.as_bytes()) {
             Some(kv) if audience.hides_value(kv) => {

@@ -56,7 +56,7 @@ impl Gate {
         };
         let served = async {
             let (checked_at, (mut head, body)) = (Instant::now(), request.into_parts());
-            let (caller, target) = (bearer.caller().await?, Target::of(&mut head, rule, String::new()).await);
+            let (caller, target) = (bearer.caller().await?, Target::of(&mut head, rule).await);
             let actor = teams::authorize(&self.app, &caller, &target).await?;
             head.extensions.insert(actor.clone());
             let admitted = InFlight {

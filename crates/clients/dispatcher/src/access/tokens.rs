@@ -85,7 +85,7 @@ impl TokenCache {
             return Ok(Some(token.clone()));
         }
         let read_at = Instant::now();
-        let token = self.load(&key).await?.map(Arc::new);
+        let token = Box::pin(self.load(&key)).await?.map(Arc::new);
         *cached = token.clone().map(|token| (read_at, token));
         if known.is_none() && token.is_some() {
             let mut entries = self.entries.lock();

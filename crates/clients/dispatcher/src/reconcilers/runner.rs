@@ -41,7 +41,7 @@ pub(crate) async fn run<R: Reconciler>(
     views: watch::Receiver<View>,
     shutdown: Shutdown,
 ) {
-    let AppState { session, rounds, metrics, .. } = app;
+    let (session, rounds, metrics) = (app.session.clone(), app.rounds.clone(), app.metrics.clone());
     let label = Label { name: R::NAME };
     let count = move |report: &RoundReport, failed: bool| {
         metrics.reconciled.get_or_create(&label).inc_by(report.total());

@@ -50,7 +50,6 @@ use crate::reconcilers::secrets::SecretSweeper;
 use crate::reconcilers::{history_budget, indexer, node_probe, overload_report, run_holds, runner};
 use crate::server::port::RestPort;
 use crate::server::registrar::{LockedDirectory, Registrar};
-use crate::state::AppState;
 use crate::state::capacity::Capacity;
 use crate::state::history_metrics::HistoryMetrics;
 use crate::state::job_cache::JobCache;
@@ -61,6 +60,7 @@ use crate::state::promises::PromiseLog;
 use crate::state::retention::{Retention, Retentions};
 use crate::state::run_queue::RunQueue;
 use crate::state::secret_keys::SecretKeys;
+use crate::state::{AppState, Shared};
 
 /// The reason why a dispatcher failed to start.
 #[derive(Debug, Error)]
@@ -220,13 +220,21 @@ impl BoundDispatcher {
         let (url, is_secured) = (port.url(rest_address), settings.security.enable);
         let (metrics, readiness) = (Metrics::new("dispatcher"), Readiness::new());
         let watch_cache = start_cache(kv.clone(), readiness.clone(), &metrics, &shutdown);
-        let mut app =
-            app_state((kv, clock), options, &advertised, session.clone(), &metrics, watch_cache, &shutdown)?;
+        let mut app = shared_state(
+            (kv, clock),
+            options,
+            &advertised,
+            session.clone(),
+            &metrics,
+            watch_cache,
+            &shutdown,
+        )?;
         app.nodes = NodeClient::with_transport(app.mirror.views(), port.protection.transport())?
             .called_by(&format!("dispatcher {}", app.options.node_name));
         app.flink = settings.flink.map(Arc::new);
         app.node_keys = settings.node_keys.into();
         app.promises = Arc::new(PromiseLog::new(witness_id));
+        let app = AppState::from(app);
         if let Some(flink) = app.flink.clone() {
             let (kv, end) = (app.kv.clone(), shutdown.token());
             tokio::spawn(
@@ -276,7 +284,7 @@ fn rest_service(
     };
     let tokens = Arc::new(LastKnown { purpose: Purpose::Authentication, ..records.clone() });
     let online = Arc::new(app.clone());
-    let stale = AppState {
+    let stale = AppState::from(Shared {
         batched: Arc::new(records.clone()),
         kv: Arc::new(records),
         online: Some(online.clone()),
@@ -285,8 +293,8 @@ fn rest_service(
         named: Arc::default(),
         // The requests that wait for the store hold the other permits.
         capacity: Arc::new(Capacity::new(app.options.run_submit_concurrent, metrics.overload().clone())),
-        ..app.clone()
-    };
+        ..Shared::clone(app)
+    });
     let watch = async move { online.contact.watch(&*online.kv, &*replicas, online.mirror.views()).await };
     tokio::spawn(shutdown.token().run_until_cancelled_owned(watch));
 
@@ -324,7 +332,7 @@ fn listen_of(options: &DispatcherOptions) -> Listen {
     }
 }
 
-fn app_state(
+fn shared_state(
     (kv, clock): (Arc<dyn Kv>, MemberClock),
     options: DispatcherOptions,
     advertised: &str,
@@ -332,7 +340,7 @@ fn app_state(
     metrics: &Metrics,
     watch_cache: WatchCache,
     shutdown: &Shutdown,
-) -> Result<AppState, StartError> {
+) -> Result<Shared, StartError> {
     let directory = options.spool_directory();
     let spool = Spool::open(directory.clone(), options.upload_max_bytes.0)
         .map_err(|source| StartError::Spool { directory: directory.display().to_string(), source })?;
@@ -344,7 +352,7 @@ fn app_state(
     };
     let counters = DispatcherMetrics::default();
     metrics.with(|registry| counters.register(registry));
-    Ok(AppState {
+    Ok(Shared {
         nodes: NodeClient::new(watch_cache.views())?,
         batched: with_known_nodes(Arc::new(Batched::new(kv.clone())), watch_cache.views()),
         kv: with_known_nodes(kv, watch_cache.views()),
@@ -362,7 +370,7 @@ fn app_state(
         contact: Arc::default(),
         online: None,
         issuers: Arc::default(),
-        audience: Default::default(),
+        statuses: Arc::default(),
         promises: Arc::new(PromiseLog::new(String::new())),
         address: advertised.into(),
         session,

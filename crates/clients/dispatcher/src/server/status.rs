@@ -14,10 +14,11 @@ use server_runtime::{Metrics, Readiness, Shutdown};
 use tokio::sync::watch;
 use tower::ServiceExt as _;
 
-use super::{StartError, app_state};
+use super::{StartError, shared_state};
 use crate::access::Gate;
 use crate::api::router::{RestService, status};
 use crate::config::DispatcherOptions;
+use crate::state::AppState;
 use crate::state::capacity::Capacity;
 use crate::state::live::start_cache;
 
@@ -47,8 +48,11 @@ impl StatusService {
         let options = DispatcherOptions { web_tmpdir: "/".into(), ..DispatcherOptions::default() };
         let (_, no_session) = watch::channel(None);
         let clock = MemberClock::idle(kv.clone());
-        let mut app = app_state((kv, clock), options, "", no_session, &unexported, no_cache, shutdown)?;
+        let mut app = shared_state((kv, clock), options, "", no_session, &unexported, no_cache, shutdown)?;
         app.capacity = Arc::new(Capacity::new(app.options.run_submit_concurrent, overload));
+        // A read is no call here, and a request confirms only its own.
+        app.batched = app.kv.clone();
+        let app = AppState::from(app);
         let gate = is_secured.then(|| Gate::start(app.clone(), None, shutdown));
         Ok(Self(status::service(app, gate)))
     }
@@ -56,6 +60,11 @@ impl StatusService {
     /// True for the paths of the status routes, and for the other paths below them, which get an error.
     pub fn serves(path: &str) -> bool {
         status::is_status_path(path)
+    }
+
+    /// True if the work of a request has a small bound, so that it needs no thread of its own.
+    pub fn is_light(request: &Request) -> bool {
+        status::is_light(request)
     }
 
     /// Returns the key ranges whose content a response may show.

@@ -20,8 +20,10 @@ pub(crate) mod reader;
 pub(crate) mod retention;
 pub(crate) mod run_queue;
 pub(crate) mod secret_keys;
+pub(crate) mod statuses;
 pub(crate) mod teams;
 
+use std::ops::Deref;
 use std::sync::Arc;
 
 use client_runtime::body::Spool;
@@ -58,12 +60,34 @@ use crate::state::retention::Retentions;
 use crate::state::run_queue::RunQueue;
 use crate::state::teams::TeamCache;
 
-/// The state that handlers and reconcilers work with. Clones share it.
+/// The state that handlers and reconcilers work with. Every middleware clones it for each request, so a clone is cheap.
 #[derive(Clone)]
 pub(crate) struct AppState {
+    shared: Arc<Shared>,
+    /// What [`Self::view`] returns. Only a clone for one request has less than everything.
+    pub(crate) audience: Audience,
+}
+
+impl From<Shared> for AppState {
+    fn from(shared: Shared) -> Self {
+        Self { shared: Arc::new(shared), audience: Audience::Everything }
+    }
+}
+
+impl Deref for AppState {
+    type Target = Shared;
+
+    fn deref(&self) -> &Shared {
+        &self.shared
+    }
+}
+
+/// The part of [`AppState`] that is the same for all requests.
+#[derive(Clone)]
+pub(crate) struct Shared {
     /// The client of the store.
     pub kv: Arc<dyn Kv>,
-    /// The client for the steps that every run takes, which share requests during a burst.
+    /// The client for the steps that every run takes and for its status, which share requests during a burst.
     pub(crate) batched: Arc<dyn Kv>,
     /// The time for planners.
     pub(crate) clock: MemberClock,
@@ -103,8 +127,8 @@ pub(crate) struct AppState {
     pub(crate) teams: Arc<TeamCache>,
     /// The clients of the identity providers that logins have used.
     pub(crate) issuers: Arc<Issuers>,
-    /// What [`Self::view`] returns. Only a clone for one request has less than everything.
-    pub(crate) audience: Audience,
+    /// The latest responses about the status of runs.
+    pub(crate) statuses: Arc<statuses::Statuses>,
     /// The directory that buffers uploads.
     pub spool: Spool,
     /// The values of the settings that decide what is deleted.
@@ -150,6 +174,11 @@ impl AppState {
         Ok(self.read(&*self.kv, scope, freshness, None).await?.0)
     }
 
+    /// Like [`Self::view`], for a few single keys. Concurrent requests share a call to the store.
+    pub(crate) async fn view_of_keys(&self, scope: Scope, freshness: Freshness) -> Result<View, KvError> {
+        Ok(self.read(&*self.batched, scope, freshness, None).await?.0)
+    }
+
     /// Reads a scope and counts the keys of a range, linearizably and at one revision.
     pub(crate) async fn view_and_count(
         &self,
@@ -187,7 +216,7 @@ impl AppState {
             OpReply::Range(range) => range.kvs,
             OpReply::Put(_) | OpReply::DeleteRange(_) | OpReply::Txn(_) => Vec::new(),
         });
-        Ok((self.restrict(Snapshot::new(reply.revision, scope.ranges().to_vec(), kvs).into()), count))
+        Ok((self.restrict(Snapshot::new(reply.revision, scope.into_ranges(), kvs).into()), count))
     }
 
     /// Reads a scope, linearizably.

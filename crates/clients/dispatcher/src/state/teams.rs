@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use axum::http::Extensions;
-use kv_client::TypedKey as _;
-use kv_types::{KeyValue, RangeRequest};
+use kv_client::{Kv, KvError, TypedKey as _};
+use kv_types::{RangeRequest, Revision};
 use parking_lot::Mutex;
 use records::keys::TeamKey;
 use records::ownership::Actor;
@@ -19,20 +19,67 @@ use crate::limits::RIGHTS_MAX_AGE;
 
 #[derive(Default)]
 pub(crate) struct TeamCache {
-    /// The teams, and the view that they were parsed from.
-    parsed: Mutex<(View, Arc<Teams>)>,
+    parsed: Mutex<Parsed>,
     /// The start of the last read which showed that the watch cache had the store's teams. Requests share that read.
     confirmed_at: tokio::sync::Mutex<Option<Instant>>,
 }
 
-impl TeamCache {
-    fn at(&self, view: View) -> Result<Arc<Teams>, Rejection> {
-        let mut cached = self.parsed.lock();
-        if !view.snapshot().differences(cached.0.snapshot(), TeamKey::PREFIX.as_bytes()).is_empty() {
-            cached.1 = Arc::new(Teams::of(&view)?);
+/// The teams, and the view that they were parsed from.
+#[derive(Default)]
+struct Parsed {
+    view: View,
+    version: Version,
+    teams: Arc<Teams>,
+}
+
+/// Identifies a state of the teams: a write raises `newest`, and a deletion without a later write lowers `count`.
+#[derive(Default, Clone, Copy)]
+struct Version {
+    count: i64,
+    newest: Revision,
+}
+
+impl Version {
+    fn of(view: &View) -> Self {
+        let mut version = Self::default();
+        for kv in view.snapshot().scan(TeamKey::PREFIX.as_bytes()) {
+            version.count += 1;
+            version.newest = version.newest.max(kv.mod_revision);
         }
-        cached.0 = view;
-        Ok(cached.1.clone())
+        version
+    }
+
+    /// True if the store has this state. Its response has only the keys that were written last.
+    async fn is_stored(self, kv: &dyn Kv, freshness: Freshness) -> Result<bool, KvError> {
+        let request = RangeRequest {
+            keys_only: true,
+            min_mod_revision: self.newest,
+            serializable: freshness == Freshness::Stale,
+            ..RangeRequest::prefix(TeamKey::PREFIX)
+        };
+        let reply = kv.range(request).await?.value;
+        let newest = reply.kvs.iter().map(|kv| kv.mod_revision).max().unwrap_or(0);
+        Ok(reply.count == self.count && newest == self.newest)
+    }
+}
+
+impl TeamCache {
+    fn at(&self, view: &View) -> Result<Arc<Teams>, Rejection> {
+        let mut cached = self.parsed.lock();
+        if cached.view.revision() == view.revision() {
+            return Ok(cached.teams.clone());
+        }
+        if !view.snapshot().differences(cached.view.snapshot(), TeamKey::PREFIX.as_bytes()).is_empty() {
+            cached.teams = Arc::new(Teams::of(view)?);
+            cached.version = Version::of(view);
+        }
+        cached.view = view.clone();
+        Ok(cached.teams.clone())
+    }
+
+    fn last(&self) -> (Version, Arc<Teams>) {
+        let cached = self.parsed.lock();
+        (cached.version, cached.teams.clone())
     }
 }
 
@@ -41,15 +88,19 @@ impl AppState {
     /// that need no store continue while it is unavailable.
     pub(crate) fn cached_teams(&self) -> Option<Arc<Teams>> {
         let view = self.mirror.views().borrow().clone();
-        view.snapshot().covers_prefix(TeamKey::PREFIX.as_bytes()).then(|| self.teams.at(view).ok())?
+        view.snapshot().covers_prefix(TeamKey::PREFIX.as_bytes()).then(|| self.teams.at(&view).ok())?
     }
 
     /// Returns the teams of the watch cache, or else of the store, as on a replica.
     pub(crate) async fn teams(&self, freshness: Freshness) -> Result<Arc<Teams>, ApiError> {
-        match self.cached_teams() {
-            Some(teams) => Ok(teams),
-            None => Ok(self.teams.at(self.view(teams::scope(), freshness).await?)?),
+        if let Some(teams) = self.cached_teams() {
+            return Ok(teams);
         }
+        let (version, teams) = self.teams.last();
+        if with_deadline(version.is_stored(&*self.kv, freshness)).await? {
+            return Ok(teams);
+        }
+        Ok(self.teams.at(&Box::pin(self.view(teams::scope(), freshness)).await?)?)
     }
 
     /// Returns teams that are at most [`RIGHTS_MAX_AGE`] old, even if the watch has stalled.
@@ -61,21 +112,15 @@ impl AppState {
             {
                 return Ok(true);
             }
-            let (read_at, keys) =
-                (Instant::now(), RangeRequest { keys_only: true, ..RangeRequest::prefix(TeamKey::PREFIX) });
-            let stored = self.kv.range(keys).await?.value.kvs;
-            let (cache, version) = (self.mirror.views().borrow().clone(), |kv: &Arc<KeyValue>| {
-                (kv.key.clone(), kv.mod_revision)
-            });
-            let is_current =
-                cache.snapshot().scan(TeamKey::PREFIX.as_bytes()).map(version).eq(stored.iter().map(version));
+            let (read_at, cached) = (Instant::now(), Version::of(&self.mirror.views().borrow()));
+            let is_current = cached.is_stored(&*self.kv, Freshness::Linearizable).await?;
             *confirmed_at = is_current.then_some(read_at);
             Ok(is_current)
         };
         if with_deadline(confirm).await? {
             return self.teams(Freshness::Linearizable).await;
         }
-        Ok(Arc::new(Teams::of(&self.fresh(teams::scope()).await?)?))
+        Ok(Arc::new(Teams::of(&Box::pin(self.fresh(teams::scope())).await?)?))
     }
 
     /// Returns the state for a request that only reads. Its views lack the records that the user may not read, so no
@@ -111,5 +156,36 @@ impl AppState {
         }
         let cache = self.mirror.views().borrow().clone();
         self.audience.restrict(view, &cache)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_client::MemKv;
+    use kv_types::{Op, Txn};
+
+    use super::*;
+
+    /// Every sequence of three changes, which includes a deletion that a creation hides.
+    #[tokio::test]
+    async fn a_version_is_stored_exactly_while_the_teams_are_unchanged() {
+        let key = |name| format!("{}{name}", TeamKey::PREFIX);
+        let changes = ["a", "b", "c"].map(|name| [Op::put(key(name), "{}"), Op::delete(key(name))]).concat();
+        for number in 0..changes.len().pow(3) {
+            let store = MemKv::new();
+            let write = |success| store.apply_txn(&Txn { success, ..Txn::default() }).unwrap();
+            write(vec![Op::put(key("a"), "{}"), Op::put(key("b"), "{}")]);
+            let mut earlier = vec![View::load(&store, teams::scope()).await.unwrap()];
+            for place in 0..3 {
+                write(vec![changes[number / changes.len().pow(place) % changes.len()].clone()]);
+                let now = View::load(&store, teams::scope()).await.unwrap();
+                for view in &earlier {
+                    let is_stored =
+                        Version::of(view).is_stored(&store, Freshness::Linearizable).await.unwrap();
+                    assert_eq!(is_stored, view.snapshot().is_same_as(now.snapshot()), "sequence {number}");
+                }
+                earlier.push(now);
+            }
+        }
     }
 }

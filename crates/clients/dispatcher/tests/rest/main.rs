@@ -28,6 +28,7 @@ mod many_waiting;
 mod openapi;
 mod overload;
 mod packages;
+mod polled_status;
 mod ports;
 mod promises;
 mod pruning;

@@ -72,10 +72,15 @@ impl FailingReconcilers {
     /// Extends the wait reason of something that needs these reconcilers, if one of them keeps failing.
     pub fn explain(&self, reason: Option<String>, needed: &[&str]) -> Option<String> {
         let failing = needed.iter().find_map(|name| self.0.iter().find(|failing| failing.name == *name));
-        match (reason, failing.map(|failing| failing.describe(None))) {
-            (Some(reason), Some(failure)) => Some(format!("{reason}; {failure}")),
-            (reason, failure) => reason.or(failure),
-        }
+        with_failure(reason, failing.map(|failing| failing.describe(None)))
+    }
+}
+
+/// Appends the description of a failing reconciler to a wait reason.
+pub fn with_failure(reason: Option<String>, failure: Option<String>) -> Option<String> {
+    match (reason, failure) {
+        (Some(reason), Some(failure)) => Some(format!("{reason}; {failure}")),
+        (reason, failure) => reason.or(failure),
     }
 }
 

@@ -24,6 +24,7 @@ use axum::response::{IntoResponse as _, Response};
 use dispatcher::StatusService;
 use futures_util::TryStreamExt as _;
 use futures_util::future::BoxFuture;
+use kv_types::{Op, RangeRequest, Txn};
 use replica::{HttpExtension, LocalStore, Replica, ReplicaOptions, StartError};
 use serde_json::json;
 use server_runtime::Shutdown;
@@ -43,8 +44,15 @@ pub(crate) async fn start_replica(
 }
 
 struct StatusRoutes {
-    started: OnceCell<(Worker, StatusService)>,
+    started: OnceCell<Started>,
     shutdown: Shutdown,
+}
+
+struct Started {
+    worker: Worker,
+    service: Arc<StatusService>,
+    /// What a store user must be allowed to read.
+    reads: Arc<Txn>,
 }
 
 impl HttpExtension for StatusRoutes {
@@ -64,25 +72,33 @@ impl HttpExtension for StatusRoutes {
 
 impl StatusRoutes {
     async fn serve(&self, store: LocalStore, request: Request) -> anyhow::Result<Response> {
-        let (worker, service) = self.started.get_or_try_init(|| self.start(store.clone())).await?;
-        let service = service.clone();
-        let serving = async move {
-            if store.is_secured() {
-                service.respond(request).await
-            } else {
-                as_store_user(&service, &store, request).await.unwrap_or_else(|status| denied(&status))
-            }
+        let started = match self.started.get() {
+            Some(started) => started,
+            None => Box::pin(self.started.get_or_try_init(|| self.start(store.clone()))).await?,
         };
-        Ok(worker.run(as_one_request(serving)).await?)
+        // A change of thread would cost such a request more than its own work.
+        let is_light = StatusService::is_light(&request);
+        let (service, reads) = (started.service.clone(), started.reads.clone());
+        let serving = as_one_request(async move {
+            if store.is_secured() {
+                return service.respond(request).await;
+            }
+            let served = Box::pin(as_store_user(&service, &store, reads, request)).await;
+            served.unwrap_or_else(|status| denied(&status))
+        });
+        Ok(if is_light { serving.await } else { started.worker.run(serving).await? })
     }
 
-    async fn start(&self, store: LocalStore) -> anyhow::Result<(Worker, StatusService)> {
+    async fn start(&self, store: LocalStore) -> anyhow::Result<Started> {
         let (worker, shutdown) = (Worker::start().await?, self.shutdown.clone());
         let (is_secured, overload) = (store.is_secured(), store.overload().clone());
         let service =
             async move { StatusService::new(overload, Arc::new(LocalKv(store)), is_secured, &shutdown) };
-        let service = worker.run(service).await??;
-        Ok((worker, service))
+        let service = Arc::new(worker.run(service).await??);
+        let read = |range| Op::Range(RangeRequest { range, ..RangeRequest::default() });
+        let reads =
+            Txn { success: StatusService::ranges().into_iter().map(read).collect(), ..Txn::default() };
+        Ok(Started { worker, service, reads: Arc::new(reads) })
     }
 }
 
@@ -90,10 +106,11 @@ impl StatusRoutes {
 async fn as_store_user(
     service: &StatusService,
     store: &LocalStore,
+    reads: Arc<Txn>,
     request: Request,
 ) -> Result<Response, Status> {
     let (head, body) = request.into_parts();
-    let admission = store.admit(&head, "status", &StatusService::ranges()).await?;
+    let admission = store.admit(&head, "status", reads).await?;
     let response = service.respond(Request::from_parts(head, body)).await;
     admission.check()?;
     if response.body().size_hint().exact().is_some() {

@@ -1,4 +1,4 @@
-//! Runs status requests on one thread of their own.
+//! Runs lists and long polls on one thread of their own.
 //!
 //! A small replica drives Raft on a single thread, where parsing thousands of records would delay heartbeats.
 

@@ -12,7 +12,7 @@ use etcd_api::pb::etcdserverpb as pb;
 use etcd_api::pb::etcdserverpb::watch_request::RequestUnion;
 use etcd_api::status::{SERVER_STOPPED, rejection_to_status};
 use futures_util::stream::{self, BoxStream, StreamExt as _};
-use kv_types::{Event, KeyRange, Op, OpReply, RangeReply, RangeRequest, Revision, Txn, TxnReply};
+use kv_types::{Event, KeyRange, OpReply, RangeReply, RangeRequest, Revision, Txn, TxnReply};
 use server_runtime::overload::Overload;
 use state_machine::Snapshot;
 use tokio::runtime::Handle;
@@ -41,7 +41,7 @@ pub struct Admission {
     /// Names the request in the audit log.
     action: &'static str,
     /// A transaction that reads the ranges, so that one check covers all of them.
-    reads: Txn,
+    reads: Arc<Txn>,
 }
 
 impl LocalStore {
@@ -103,7 +103,7 @@ impl LocalStore {
             .boxed()
     }
 
-    /// Authenticates a request as `GET /kv` does, and requires read permission on all `ranges`. A denial is audited
+    /// Authenticates a request as `GET /kv` does, and requires the permissions that `reads` needs. A denial is audited
     /// under `action`.
     ///
     /// The local state may not show yet that authentication was enabled or a permission revoked. So call
@@ -112,10 +112,8 @@ impl LocalStore {
         &self,
         request: &Parts,
         action: &'static str,
-        ranges: &[KeyRange],
+        reads: Arc<Txn>,
     ) -> Result<Admission, Status> {
-        let read = |range: &KeyRange| Op::Range(RangeRequest { range: range.clone(), ..Default::default() });
-        let reads = Txn { success: ranges.iter().map(read).collect(), ..Txn::default() };
         let (headers, extensions) = (request.headers.clone(), request.extensions.clone());
         let context = self.context.clone();
         self.on_replica(async move {
@@ -149,6 +147,9 @@ impl LocalStore {
         &self,
         work: impl Future<Output = Result<T, Status>> + Send + 'static,
     ) -> Result<T, Status> {
+        if Handle::current().id() == self.runtime.id() {
+            return work.await;
+        }
         let task = AbortOnDropHandle::new(self.runtime.spawn(work));
         task.await.map_err(|_| Status::unavailable(SERVER_STOPPED))?
     }

@@ -16,7 +16,7 @@ pub(crate) async fn job_in_path(app: &AppState, id: &str, freshness: Freshness) 
 }
 
 pub(super) async fn one_job(app: &AppState, id: &JobId, freshness: Freshness) -> Result<JobView, ApiError> {
-    let view = app.view(Scope::default().and_job(id), freshness).await?;
+    let view = app.view_of_keys(Scope::default().and_job(id), freshness).await?;
     Ok(job_view(&view, id)?.ok_or_else(|| job_not_found(id))?)
 }
 

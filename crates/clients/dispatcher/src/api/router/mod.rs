@@ -6,7 +6,9 @@ pub(crate) mod outage;
 pub(crate) mod reverse_proxy;
 pub(crate) mod status;
 
-use axum::extract::{DefaultBodyLimit, Request};
+use std::sync::Arc;
+
+use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use flink_api::RestError;
@@ -47,8 +49,7 @@ pub(crate) fn routes(
         .fallback(flink_proxy::fallback)
         .method_not_allowed_fallback(params::fallback)
         .layer(DefaultBodyLimit::disable())
-        .layer(middleware::from_fn_with_state(Lists::new(app), lists::limit))
-        .layer(middleware::from_fn(reject_unroutable))
+        .layer(middleware::from_fn_with_state(Lists::new(app), limit_routable))
         .with_state(app.clone())
         .merge(operations::routes(app.clone(), metrics, readiness))
         .layer(middleware::from_fn_with_state(gate, access::enforce))
@@ -153,14 +154,22 @@ pub fn openapi_json() -> String {
 }
 
 /// Rejects HEAD requests, which Flink does not route, and paths that are not UTF-8.
-async fn reject_unroutable(request: Request, next: Next) -> Response {
+fn check_routable(request: &Request) -> Result<(), RestError> {
     if request.method() == Method::HEAD {
-        return RestError::no_route(&params::raw_path(&request).0).into_response();
+        return Err(RestError::no_route(&params::raw_path(request).0));
     }
     if percent_encoding::percent_decode_str(request.uri().path()).decode_utf8().is_err() {
-        return bad_request("the path is not UTF-8").into_response();
+        return Err(bad_request("the path is not UTF-8"));
     }
-    next.run(request).await
+    Ok(())
+}
+
+/// Applies [`check_routable`] and the limit on lists. It is one middleware, because each costs every request time.
+async fn limit_routable(lists: State<Arc<Lists>>, request: Request, next: Next) -> Response {
+    match check_routable(&request) {
+        Ok(()) => lists::limit(lists, request, next).await,
+        Err(error) => error.into_response(),
+    }
 }
 
 /// Returns the `Debug` output of the router of Flink's routes, because axum has no other way to list them. A test checks

@@ -14,9 +14,9 @@ use rest_types::{ACCEPT_STALE_HEADER, STALE_HEADER};
 use tokio::time::sleep;
 use tower::{ServiceExt as _, service_fn};
 
-use super::{RestService, own_routes, reject_unroutable, reverse_proxy};
+use super::{RestService, limit_routable, own_routes, reverse_proxy};
 use crate::access::{self, Gate};
-use crate::api::lists::{self, Lists};
+use crate::api::lists::Lists;
 use crate::error::unavailable;
 use crate::state::AppState;
 use crate::state::outage::StoreContact;
@@ -35,8 +35,7 @@ struct Routers {
 pub(crate) fn routes(stale: &AppState, gate: Option<Gate>) -> Router {
     Router::from(own_routes())
         .fallback(async || unavailable("the store is unavailable, and this route has no stale form"))
-        .layer(middleware::from_fn_with_state(Lists::new(stale), lists::limit))
-        .layer(middleware::from_fn(reject_unroutable))
+        .layer(middleware::from_fn_with_state(Lists::new(stale), limit_routable))
         .with_state(stale.clone())
         .layer(middleware::from_fn_with_state(gate, access::enforce))
 }
@@ -53,13 +52,19 @@ pub(crate) fn service(
 }
 
 async fn serve(routers: Arc<Routers>, request: Request) -> Result<Response, !> {
-    let (online, contact) = (routers.online.clone(), &routers.contact);
-    if is_operation(&request) && contact.outage_ms().is_some() {
+    if is_operation(&request) && routers.contact.outage_ms().is_some() {
         return routers.stale.clone().oneshot(request).await;
     }
     if !accepts_stale(&request) {
-        return online.oneshot(request).await;
+        return routers.online.clone().oneshot(request).await;
     }
+    // Boxed, so that other requests do not pay for the size of this future.
+    Box::pin(serve_or_fall_back(&routers, request)).await
+}
+
+/// Serves a request from the last known records if the store does not respond.
+async fn serve_or_fall_back(routers: &Routers, request: Request) -> Result<Response, !> {
+    let (online, contact) = (routers.online.clone(), &routers.contact);
     let (head, body) = request.into_parts();
     let again = Request::from_parts(head.clone(), Body::empty());
     let outage = async {

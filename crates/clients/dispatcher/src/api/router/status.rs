@@ -17,7 +17,7 @@ use records::Scope;
 use records::nodes::live;
 use server_runtime::overload::Work;
 
-use super::{RestService, own_routes, reject_unroutable, reverse_proxy};
+use super::{RestService, check_routable, own_routes, reverse_proxy};
 use crate::access::{self, Gate};
 use crate::api::flink_routes;
 use crate::api::lists::relay::relay;
@@ -81,9 +81,10 @@ const REQUEST_WAIT: Duration = Duration::from_secs(5);
 const MAX_LONG_POLLS: usize = 128;
 const LONG_POLL_WAIT: Duration = Duration::from_secs(1);
 
-/// The pools that only a replica has, because its memory belongs to the store.
-struct Pools {
+/// The limits of a replica. Unlike a dispatcher, it limits all requests, because its memory belongs to the store.
+struct Limits {
     app: AppState,
+    lists: Arc<Lists>,
     requests: Pool,
     long_polls: Pool,
 }
@@ -93,6 +94,14 @@ fn is_long_poll(request: &Request) -> bool {
     canonical(request.uri().path()).starts_with("/run-async/") && has_parameter(request, &["wait"])
 }
 
+/// True for a query of one run's status that does not wait.
+pub(crate) fn is_light(request: &Request) -> bool {
+    let trigger = canonical(request.uri().path()).strip_prefix("/run-async/");
+    trigger.is_some_and(|trigger| !trigger.contains('/'))
+        && request.method() == Method::GET
+        && !has_parameter(request, &["wait"])
+}
+
 /// True if the path is at or below one of [`ROOTS`].
 pub(crate) fn is_status_path(path: &str) -> bool {
     canonical(path).split('/').nth(1).is_some_and(|root| ROOTS.contains(&root))
@@ -100,56 +109,55 @@ pub(crate) fn is_status_path(path: &str) -> bool {
 
 /// Builds the service. A `gate` decides on every request, as on a dispatcher.
 pub(crate) fn service(app: AppState, gate: Option<Gate>) -> RestService {
-    let pools = Pools {
+    let limits = Limits {
         app: app.clone(),
+        lists: Lists::new(&app),
         requests: Pool::new(Work::Read, MAX_REQUESTS, "status requests", REQUEST_WAIT),
         long_polls: Pool::new(Work::Read, MAX_LONG_POLLS, "long polls", LONG_POLL_WAIT),
     };
     let router = flink_routes::routes()
         .merge(own_routes())
         .fallback(params::fallback)
-        .layer(middleware::from_fn_with_state(Lists::new(&app), lists::limit))
-        .layer(middleware::from_fn_with_state(Arc::new(pools), limit_others))
-        .layer(middleware::from_fn(reject_unroutable))
-        .layer(middleware::from_fn_with_state(app.clone(), only_status))
+        .layer(middleware::from_fn_with_state(Arc::new(limits), admit))
         .with_state(app.clone())
         .layer(middleware::from_fn_with_state(gate, access::enforce))
         .layer(middleware::from_fn(server_runtime::rejected_body::read_rest));
     reverse_proxy::wrap(&app, RestService::new(router))
 }
 
-/// Limits the requests that are not lists.
-async fn limit_others(State(pools): State<Arc<Pools>>, request: Request, next: Next) -> Response {
-    if lists::is_list(&request) {
-        return next.run(request).await;
+/// Serves a request within its limit, if its route is one of [`SERVED`].
+async fn admit(State(limits): State<Arc<Limits>>, request: Request, next: Next) -> Response {
+    let route = request.extensions().get::<MatchedPath>().map(MatchedPath::as_str);
+    // Without a route, the fallback responds with a dispatcher's 404.
+    if request.method() != Method::GET || route.is_some_and(|route| !SERVED.contains(&route)) {
+        return Box::pin(not_served(&limits.app, request.method(), route)).await.into_response();
     }
-    let pool = if is_long_poll(&request) { &pools.long_polls } else { &pools.requests };
-    match pools.app.permit(pool, Caller::of(&request)).await {
+    if let Err(error) = check_routable(&request) {
+        return error.into_response();
+    }
+    if lists::is_list(&request) {
+        return lists::limit(State(limits.lists.clone()), request, next).await;
+    }
+    let pool = if is_long_poll(&request) { &limits.long_polls } else { &limits.requests };
+    match limits.app.permit(pool, Caller::of(&request)).await {
         Ok(permit) => relay(next.run(request).await, permit),
         Err(error) => error.into_response(),
     }
 }
 
-/// Rejects writes with 405, and reads that need a node or a Flink cluster with 501.
-async fn only_status(State(app): State<AppState>, request: Request, next: Next) -> Response {
-    let route = request.extensions().get::<MatchedPath>().map(MatchedPath::as_str);
-    let is_get = request.method() == Method::GET;
-    // Without a route, the fallback responds with a dispatcher's 404.
-    if is_get && route.is_none_or(|route| SERVED.contains(&route)) {
-        return next.run(request).await;
-    }
-    let action = format!("{} {}", request.method(), route.unwrap_or("on this path"));
+/// Returns 405 for a write, and 501 for a read that needs a node or a Flink cluster.
+async fn not_served(app: &AppState, method: &Method, route: Option<&str>) -> RestError {
     let text = format!(
-        "a replica serves only the read-only status routes; send {action} to a dispatcher{}",
-        dispatchers(&app).await
+        "a replica serves only the read-only status routes; send {method} {} to a dispatcher{}",
+        route.unwrap_or("on this path"),
+        dispatchers(app).await
     );
-    let error = if is_get {
+    if method == Method::GET {
         RestError::new(StatusCode::NOT_IMPLEMENTED, text)
     } else {
         RestError::new(StatusCode::METHOD_NOT_ALLOWED, text)
             .with_header(ALLOW, HeaderValue::from_static("GET"))
-    };
-    error.into_response()
+    }
 }
 
 /// Names the registered dispatchers at the end of an error. A stale read is enough, and needs no quorum.

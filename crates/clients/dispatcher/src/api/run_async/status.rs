@@ -2,6 +2,7 @@
 
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
+use client_runtime::blocking::blocking;
 use client_runtime::now_ms;
 use flink_api::query::Query;
 use flink_api::{RestError, respond};
@@ -9,7 +10,8 @@ use http::StatusCode;
 use kv_client::TypedKey as _;
 use kv_types::Revision;
 use records::keys::{JobOwnerKey, NodeKey, RunKey, RunOwnerKey, RunTokenKey};
-use records::ownership::Owned as _;
+use records::nodes::failing::with_failure;
+use records::ownership::{Actor, Owned as _};
 use records::record::{Phase, Run, RunResult, RunToken, TokenEnd};
 use records::runs::RunState;
 use records::time::rfc3339;
@@ -23,7 +25,11 @@ use crate::error::{ApiError, bad_request};
 use crate::params::{Stale, actor_of, parameters_of, revision_of, stale_of, wait_of};
 use crate::public_url::PublicUrl;
 use crate::services::wait::{wait_until_watching, while_cached_in_progress};
+use crate::state::statuses::{Presentation, Remembered, Rendered, Subject};
 use crate::state::{AppState, Freshness};
+
+/// Records up to this size are parsed in about 0.1 ms.
+const MAX_INLINE_BYTES: usize = 16 << 10;
 
 /// Returns the status and result of a run.
 ///
@@ -46,55 +52,118 @@ pub(crate) async fn status(
     let query = parameters_of(&request, &["revision", "stale", "wait"])?;
     let freshness = stale_of(&query)?;
     let wait = Wait::of(&query)?;
-    let public = PublicUrl::of(&request);
+    let reader = Reader { app: &app, actor: actor_of(&request), public: PublicUrl::of(&request) };
+    let remembered = app.statuses.get(&trigger);
+    let remembered_job = || remembered.as_ref().map(|remembered| remembered.job.clone());
     let mut job = match &wait {
-        Some(Wait { until, seen_revision: None }) => while_cached_in_progress(&app, &trigger, *until).await,
-        Some(_) => None,
-        None => live::job_of_run(&app.mirror.views().borrow(), &trigger),
-    };
-    // The job id never changes once a run is admitted, so the job can be read in a second step.
-    let (mut view, run) = loop {
-        let scope = job.iter().fold(Scope::run(&trigger), Scope::and_job);
-        let view = match wait.as_ref().filter(|_| job.is_some()) {
-            Some(wait) => wait.until_due(&app, scope, &trigger).await?,
-            None => app.view(scope, freshness).await?,
-        };
-        if job.is_none()
-            && let Some(id) = live::job_of_run(&view, &trigger)
-        {
-            job = Some(id);
-            continue;
+        Some(Wait { until, seen_revision: None }) => {
+            Box::pin(while_cached_in_progress(&app, &trigger, *until)).await.or_else(remembered_job)
         }
-        let Some(run) = view.get(&RunKey::new(&trigger))? else {
+        // With a wrong guess, the request would wait for a change of another job.
+        Some(_) => None,
+        None => remembered_job().or_else(|| live::job_of_run(&app.mirror.views().borrow(), &trigger)),
+    };
+    // A wrong guess of the job costs another read. The job id changes only if the trigger id is reused.
+    let view = loop {
+        let remembered = remembered.as_deref().filter(|remembered| job.as_ref() == Some(&remembered.job));
+        let scope = match remembered {
+            Some(remembered) => remembered.scope.clone(),
+            None => job.iter().fold(Scope::run(&trigger), Scope::and_job),
+        };
+        let view = match wait.as_ref().filter(|_| job.is_some()) {
+            Some(wait) => Box::pin(wait.until_due(&app, scope, &trigger)).await?,
+            None => app.view_of_keys(scope, freshness).await?,
+        };
+        if let Some(rendered) = remembered.and_then(|remembered| remembered.rendered.as_ref())
+            && let Some(body) = rendered.body(&view, &reader.presentation(&rendered.subject))
+        {
+            return Ok(respond::json_text(StatusCode::OK, body));
+        }
+        match live::job_of_run(&view, &trigger) {
+            Some(found) if job.as_ref() != Some(&found) => job = Some(found),
+            _ => break view,
+        }
+    };
+    // Boxed, so that a repeated request does not pay for the size of this future.
+    Box::pin(reader.render(trigger, view, freshness)).await
+}
+
+/// The client of one request.
+struct Reader<'a> {
+    app: &'a AppState,
+    actor: Actor,
+    public: PublicUrl,
+}
+
+impl Reader<'_> {
+    fn presentation(&self, subject: &Subject) -> Presentation {
+        Presentation {
+            prefix: self.public.prefix().to_owned(),
+            shows_inputs: self.app.may_see_inputs(&self.actor, subject.owner.as_deref()),
+            // The watch cache has the nodes, which saves every poll of a waiting run a read of all of them.
+            failure: match subject.awaited_reconcilers {
+                [] => None,
+                awaited => self.app.failing_reconcilers().explain(None, awaited),
+            },
+        }
+    }
+
+    /// Builds the response from a view of the run and its job, and remembers it.
+    async fn render(
+        &self,
+        trigger: TriggerId,
+        mut view: View,
+        freshness: Freshness,
+    ) -> Result<Response, ApiError> {
+        let (key, now) = (RunKey::new(&trigger), now_ms());
+        let join =
+            move |view: &View| view.get(&key)?.map(|run| RunState::of_run(view, run.value, now)).transpose();
+        let Some(mut state) = parse(&view, join).await? else {
             return of_token(&trigger, view.get(&RunTokenKey::new(&trigger))?.as_deref());
         };
-        if job.replace(run.job.clone()).as_ref() == Some(&run.job) {
-            break (view, run.value);
+        let job = state.job_id.clone();
+        // Only a job whose owner key has no lease can wait for an unreachable host, so no other needs a node's record.
+        let lost_owner = view.readable(&JobOwnerKey::new(&job))?.filter(|owner| owner.lease == 0);
+        if let Some(owner) = &lost_owner {
+            view = read_with_owner(self.app, Scope::run(&trigger), &job, &owner.node, freshness).await?;
+            let (job, trigger) = (job.clone(), trigger.clone());
+            state = parse(&view, move |view| RunState::read(view, &job, Some(&trigger), now)).await?;
         }
-    };
-    // Only a job whose owner key has no lease can wait for an unreachable host, so no other needs a node's record.
-    let mut state = match view.readable(&JobOwnerKey::new(&run.job))?.filter(|owner| owner.lease == 0) {
-        Some(owner) => {
-            view = read_with_owner(&app, Scope::run(&trigger), &run.job, &owner.node, freshness).await?;
-            RunState::read(&view, &run.job, Some(&trigger), now_ms())?
+        let is_explained = view.snapshot().covers_prefix(NodeKey::PREFIX.as_bytes());
+        let subject = Subject {
+            owner: state.run.as_ref().and_then(Run::owned_by).map(str::to_owned),
+            awaited_reconcilers: if is_explained { &[] } else { state.awaited_reconcilers() },
+        };
+        let presentation = self.presentation(&subject);
+        state.waiting = with_failure(state.waiting, presentation.failure.clone());
+        let owner = view.readable(&RunOwnerKey::new(&trigger))?.map(|owner| owner.value.node);
+        let Some(mut status) = RunStatus::of(&state, owner, view.revision(), &presentation.prefix) else {
+            return of_token(&trigger, state.token.as_ref());
+        };
+        if !presentation.shows_inputs {
+            status.run.code = None;
         }
-        None => RunState::of_run(&view, run, now_ms())?,
-    };
-    // The watch cache has the nodes, which saves every poll of a waiting run a read of all of them.
-    if !view.snapshot().covers_prefix(NodeKey::PREFIX.as_bytes()) {
-        let needed = state.awaited_reconcilers();
-        state.waiting = app.failing_reconcilers().explain(state.waiting, needed);
+        let body = respond::to_json(&status);
+        let changes_with_time =
+            state.job.is_some_and(|job| job.wait_reason(now) != job.wait_reason(u64::MAX));
+        let rendered = if lost_owner.is_some() || changes_with_time {
+            None
+        } else {
+            Rendered::new(&body, &view, subject, presentation)
+        };
+        let scope = Scope::run(&trigger).and_job(&job);
+        self.app.statuses.insert(trigger, Remembered { job, scope, rendered });
+        Ok(respond::json_text(StatusCode::OK, body))
     }
-    let owner = view.readable(&RunOwnerKey::new(&trigger))?.map(|owner| owner.value.node);
-    match RunStatus::of(&state, owner, view.revision(), public.prefix()) {
-        Some(mut status) => {
-            if !app.may_see_inputs(&actor_of(&request), state.run.as_ref().and_then(Run::owned_by)) {
-                status.run.code = None;
-            }
-            Ok(respond::ok(&status))
-        }
-        None => of_token(&trigger, state.token.as_ref()),
+}
+
+/// Parses the records of a view, on another thread if they are large: a replica serves this route where it drives Raft.
+async fn parse<T: Send + 'static>(view: &View, read: impl FnOnce(&View) -> T + Send + 'static) -> T {
+    if view.snapshot().iter().map(|kv| kv.value.len()).sum::<usize>() <= MAX_INLINE_BYTES {
+        return read(view);
     }
+    let view = view.clone();
+    blocking(move || read(&view)).await
 }
 
 /// Reads a job with the registration of `node`, which owned it. It reads all nodes only if that one has gone or no longer
