@@ -18,4 +18,5 @@ mod run_costs;
 mod run_deletes;
 mod run_faults;
 mod shared_cluster;
+mod status_history;
 mod store_faults;
