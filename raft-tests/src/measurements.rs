@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::process_faults::children;
+
 /// Latency samples of one operation.
 #[derive(Debug, Default)]
 pub struct Latencies(Vec<Duration>);
@@ -58,18 +60,56 @@ pub fn ratio(numerator: Duration, denominator: Duration) -> f64 {
 
 /// Returns a process's user and system CPU time without its children's, or zero if it has exited.
 pub fn cpu(pid: u32) -> Duration {
-    user_and_system_cpu(pid).iter().sum()
+    stat_ticks(pid, USER_TIME_FIELD).iter().sum()
 }
 
 /// Returns the user-mode part of [`cpu`].
 pub fn user_cpu(pid: u32) -> Duration {
-    user_and_system_cpu(pid)[0]
+    stat_ticks(pid, USER_TIME_FIELD)[0]
 }
 
-fn user_and_system_cpu(pid: u32) -> [Duration; 2] {
+/// Returns the CPU time of a process and of all its descendants, whether they run or have exited. The time of exited
+/// descendants has a resolution of 10 ms, and the rest is exact.
+pub fn cpu_with_descendants(pid: u32) -> Duration {
+    let exited: Duration = stat_ticks(pid, CHILDREN_USER_TIME_FIELD).iter().sum();
+    let running: Duration = children(pid).into_iter().map(cpu_with_descendants).sum();
+    exact_cpu(pid).unwrap_or_default() + exited + running
+}
+
+fn exact_cpu(pid: u32) -> Option<Duration> {
+    let (pid, mut clock) = (pid.try_into().ok()?, 0);
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: each call only writes to a local variable of the type that it expects.
+    let is_read = unsafe {
+        libc::clock_getcpuclockid(pid, &raw mut clock) == 0 && libc::clock_gettime(clock, &raw mut time) == 0
+    };
+    is_read.then(|| Duration::new(time.tv_sec as u64, time.tv_nsec as u32))
+}
+
+/// Returns the exact CPU time of this process, and of the descendants that it has waited for.
+pub fn own_cpu_with_exited_children() -> Duration {
+    let usage_of = |scope| {
+        // SAFETY: `rusage` has only integers, so zeros are valid, and the call only writes to it.
+        let usage = unsafe {
+            let mut usage: libc::rusage = std::mem::zeroed();
+            libc::getrusage(scope, &raw mut usage);
+            usage
+        };
+        [usage.ru_utime, usage.ru_stime]
+    };
+    let times = [libc::RUSAGE_SELF, libc::RUSAGE_CHILDREN].into_iter().flat_map(usage_of);
+    times.map(|time| Duration::new(time.tv_sec as u64, time.tv_usec as u32 * 1000)).sum()
+}
+
+/// Fields of `/proc/PID/stat`, counted from 1. The system time follows each.
+const USER_TIME_FIELD: usize = 14;
+const CHILDREN_USER_TIME_FIELD: usize = 16;
+
+/// Returns two consecutive times of `/proc/PID/stat`.
+fn stat_ticks(pid: u32, first_field: usize) -> [Duration; 2] {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    // Field 2, the name in brackets, may contain spaces. Start after it, and skip to fields 14 (utime) and 15 (stime).
-    let mut fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11);
+    // Field 2, the name in brackets, may contain spaces. Start after it, at field 3.
+    let mut fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(first_field - 3);
     [(); 2].map(|()| parse_ticks(fields.next()))
 }
 
@@ -143,5 +183,7 @@ mod tests {
             sum = std::hint::black_box(sum + 1);
         }
         assert!(user_cpu(pid) <= cpu(pid) && user_cpu(pid) <= machine_cpu()[0]);
+        assert!(user_cpu(pid) / 2 <= cpu_with_descendants(pid));
+        assert!(user_cpu(pid) / 2 <= own_cpu_with_exited_children());
     }
 }

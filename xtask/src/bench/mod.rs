@@ -53,8 +53,9 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 pub(crate) struct Bench {
     /// Run this Flink benchmark instead of those of the store.
     subject: Option<flink::Subject>,
-    /// The number of rounds. The median of their ratios is compared with the target. With --overload, 1 by default.
-    #[arg(long, default_value_t = 5, default_value_if("overload", "true", "1"))]
+    /// The number of rounds. The median of their ratios is compared with the target. With --overload, 1 by default,
+    /// and with --pairs 3.
+    #[arg(long, default_value_t = 5, default_value_ifs([("overload", "true", "1"), ("pairs", "true", "3")]))]
     rounds: usize,
     /// Seconds of each measurement. With --overload, 12 by default.
     #[arg(long, default_value_t = 5, default_value_if("overload", "true", "12"))]
@@ -72,9 +73,13 @@ pub(crate) struct Bench {
     /// Measure scaling instead: the cost of an operation as keys, leases, watchers and replicas grow.
     #[arg(long)]
     growth: bool,
-    /// Measure the job service instead: submissions, status queries and runs per second, and the cost of many runs and nodes.
+    /// Measure the job service instead: submissions per second, and the cost of many runs and nodes.
     #[arg(long, conflicts_with_all = ["scenes", "growth"])]
     runs: bool,
+    /// Measure each interface beside a peer instead: status queries, metactl, jobs, JARs, packages, lists and watches. Needs
+    /// root, Java, and nomad on PATH.
+    #[arg(long, conflicts_with_all = ["scenes", "growth", "runs", "slow", "overload"])]
+    pairs: bool,
     /// Measure failover instead: the gap in writes after the loss of the leader, with slow disks and slow links.
     #[arg(long, conflicts_with_all = ["scenes", "growth", "runs", "baseline"])]
     slow: bool,
@@ -86,14 +91,15 @@ pub(crate) struct Bench {
     overload: bool,
     #[command(flatten)]
     floods: overload::Sweep,
-    /// Only the workloads with these comma-separated prefixes. With --runs, only these parts, such as aged.
+    /// Only the workloads with these comma-separated prefixes. With --runs, only these parts, such as aged. With --pairs,
+    /// only these rows: status, get, jvm, run, jar, files, queue, watches or writes.
     #[arg(long, value_delimiter = ',')]
     work: Vec<String>,
     /// Only these servers, with commas: metastore, etcd-3.7.3, baseline, or the minimal server's modes bare and group-commit.
     #[arg(long, value_delimiter = ',')]
     server: Vec<String>,
-    /// Also measure the metastored in this directory, such as an earlier release in the same profile. With --runs, it
-    /// replaces the build of the latest release, and needs metactl too.
+    /// Also measure the metastored in this directory, such as an earlier release in the same profile. With --runs or
+    /// --pairs, it replaces the build of the latest release, and needs metactl too.
     #[arg(long, value_name = "DIR", conflicts_with_all = ["scenes", "growth"])]
     baseline: Option<PathBuf>,
     /// The directory for the results.
@@ -108,6 +114,9 @@ pub(crate) fn run(bench: &Bench) -> anyhow::Result<()> {
     }
     if bench.runs {
         return runs::run(bench.rounds, &bench.work, bench.baseline.as_deref());
+    }
+    if bench.pairs {
+        return runs::run_pairs(bench.rounds, &bench.work, bench.baseline.as_deref());
     }
     let mut workloads = workloads::all(bench.curves);
     let names = workloads.iter().map(Workload::name).collect::<Vec<_>>().join(", ");

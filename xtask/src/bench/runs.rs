@@ -1,14 +1,30 @@
-//! Implements `cargo xtask bench --runs`, which builds and starts the job scheduler's benchmark (`bench/src/bin/many_runs`).
+//! Implements `cargo xtask bench --runs` and `--pairs`, which build and start the job service's benchmark (`bench/src/bin/many_runs`).
 
 use std::path::Path;
 use std::process::Command;
 
 use crate::{npm, releases, shipped, tools};
 
-/// Compares this version with the binaries in `baseline`, or else with a build of the latest release. `parts` selects the
-/// measurements; an empty list selects all except `width`.
+/// `parts` selects the measurements; an empty list selects all except `width` and `pairs`.
 pub(crate) fn run(rounds: usize, parts: &[String], baseline: Option<&Path>) -> anyhow::Result<()> {
     npm::install()?; // The part `console` drives a browser.
+    tools::run(many_runs(rounds, baseline)?.args(parts))
+}
+
+/// `rows` selects rows of the table; an empty list selects all.
+pub(crate) fn run_pairs(rounds: usize, rows: &[String], baseline: Option<&Path>) -> anyhow::Result<()> {
+    let mut bench = many_runs(rounds, baseline)?;
+    match tools::etcd(tools::ETCD) {
+        Ok(dir) => {
+            bench.arg("--etcd").arg(dir);
+        }
+        Err(reason) => eprintln!("{reason}"),
+    }
+    tools::run(bench.arg("pairs").args(rows.iter().flat_map(|row| ["--rows", row.as_str()])))
+}
+
+/// Returns the command that compares this version with the binaries in `baseline`, or else with a build of the latest release.
+fn many_runs(rounds: usize, baseline: Option<&Path>) -> anyhow::Result<Command> {
     let baseline_dir = if let Some(baseline) = baseline {
         std::path::absolute(baseline)?
     } else {
@@ -23,6 +39,7 @@ pub(crate) fn run(rounds: usize, parts: &[String], baseline: Option<&Path>) -> a
     } else {
         Command::new(shipped::build_benchmarks(&["many_runs"])?.join("many_runs"))
     };
-    bench.arg("--bin").arg(bin_dir).arg("--released").arg(baseline_dir);
-    tools::run(bench.args(["--rounds", &rounds.to_string()]).args(parts))
+    bench.arg("--bin").arg(bin_dir).arg("--baseline").arg(baseline_dir);
+    bench.args(["--rounds", &rounds.to_string()]);
+    Ok(bench)
 }

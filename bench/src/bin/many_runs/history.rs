@@ -4,6 +4,7 @@
 //! the cluster runs, because real ones would take half an hour.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -27,7 +28,7 @@ const LISTINGS: [&str; 2] =
     ["/run-async?order=newest&label=team=a&limit=100", "/run-async?order=newest&state=FINISHED&limit=100"];
 
 /// The job id and the key-value pairs of one real run, from which copies are made.
-struct Template {
+pub(crate) struct Template {
     job: String,
     keys: Vec<Arc<KeyValue>>,
 }
@@ -53,7 +54,7 @@ pub(crate) async fn copy_runs(target: &Target, kv: &EtcdKv, finished: usize) -> 
     let templates = templates(kv).await?;
     let keys = templates.iter().flat_map(|template| &template.keys);
     let bytes: usize = keys.clone().map(|kv| kv.key.len() + kv.value.len()).sum();
-    println!("| store bytes per run, in {} keys | | {} | | |", keys.count() / REAL_RUNS, bytes / REAL_RUNS);
+    println!("| store bytes per run, in {} keys | {} | | | |", keys.count() / REAL_RUNS, bytes / REAL_RUNS);
     let copies = finished / REAL_RUNS;
     for copy in 1..copies {
         write_copy(kv, &templates, copy).await?;
@@ -87,7 +88,7 @@ async fn measure_metrics(target: &Target) -> Result<Vec<(String, &'static str, f
 }
 
 /// Returns a template for each run: the keys whose last segment is the run's trigger id or its job's id.
-async fn templates(kv: &EtcdKv) -> Result<Vec<Template>> {
+pub(crate) async fn templates(kv: &EtcdKv) -> Result<Vec<Template>> {
     let mut by_id: BTreeMap<String, Vec<Arc<KeyValue>>> = BTreeMap::new();
     for prefix in ["/job", "/run"] {
         for key in kv.range(RangeRequest::prefix(prefix)).await?.value.kvs {
@@ -106,12 +107,18 @@ fn last_segment(kv: &KeyValue) -> String {
     String::from_utf8_lossy(&kv.key).rsplit('/').next().unwrap_or_default().to_owned()
 }
 
+/// Returns the trigger id of a copy of the real run with this number. Copy 0 is the real run.
+pub(crate) fn trigger_of_copy(copy: usize, number: impl Display) -> String {
+    format!("run-{copy:04}-{number}")
+}
+
 /// Returns the job id that [`copy_runs`] gives to a copy of a real job: `copy` replaces the first 8 hex digits.
 pub(crate) fn id_of_copy(job: &str, copy: usize) -> String {
     format!("{copy:08x}{}", &job[8..])
 }
 
-async fn write_copy(kv: &EtcdKv, templates: &[Template], copy: usize) -> Result<()> {
+/// Copies each run. The trigger id of the copy is [`trigger_of_copy`].
+pub(crate) async fn write_copy(kv: &EtcdKv, templates: &[Template], copy: usize) -> Result<()> {
     let max_keys_per_run =
         templates.iter().map(|template| template.keys.len()).max().context("no run has finished")?;
     // Finished runs are deleted when their lease expires. As in a real cluster, only runs of similar age share a lease.
@@ -123,7 +130,7 @@ async fn write_copy(kv: &EtcdKv, templates: &[Template], copy: usize) -> Result<
             let rename = |bytes: &[u8]| {
                 String::from_utf8_lossy(bytes)
                     .replace(job, &new_job)
-                    .replace(TRIGGER, &format!("run-{copy:04}-")) // Real trigger ids start with `run-0000-`.
+                    .replace(TRIGGER, &trigger_of_copy(copy, ""))
             };
             success.extend(keys.iter().map(|old| {
                 Op::put_leased(rename(&old.key), rename(&old.value), if old.lease == 0 { 0 } else { lease })

@@ -1,7 +1,7 @@
 //! Starts a cluster whose jobs do nothing, and submits runs to it. `bin` is the directory of the binaries under test.
 
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -14,6 +14,16 @@ pub(crate) const CLIENTS: usize = 16;
 pub(crate) const NO_OP: &str = "/bin/true";
 /// The prefix of every trigger id, which is the client's name for a run.
 pub(crate) const TRIGGER: &str = "run-0000-";
+
+/// Makes the nodes run [`NO_OP`] for every job.
+pub(crate) fn without_java(options: ClusterOptions) -> ClusterOptions {
+    options.set("engine.process.java", NO_OP).set("node.self-test", "false")
+}
+
+/// Returns the path of a JAR whose main() prints a line, and exits at once if its argument is `0`.
+pub(crate) fn hello_jar() -> PathBuf {
+    testkit::binaries::root().join("examples/hello.jar")
+}
 
 /// The cluster under test, with an uploaded JAR.
 pub(crate) struct Target {
@@ -37,7 +47,7 @@ impl Target {
     }
 
     fn options() -> ClusterOptions {
-        ClusterOptions::new(3, 2, 2).set("engine.process.java", NO_OP).set("node.slots", "2")
+        without_java(ClusterOptions::new(3, 2, 2)).set("node.slots", "2")
     }
 
     /// Runs the `metactl` in `bin` as the admin of a secured cluster, and returns its output.
@@ -52,9 +62,7 @@ impl Target {
     /// Wraps a cluster that is already running, and uploads the JAR to it.
     pub(crate) async fn on(cluster: Cluster) -> Result<Self> {
         let rest = cluster.rest(0);
-        let jar = rest
-            .upload("hello.jar", std::fs::read(testkit::binaries::root().join("examples/hello.jar"))?)
-            .await;
+        let jar = rest.upload("hello.jar", std::fs::read(hello_jar())?).await;
         Ok(Self { cluster, rest, jar, labelled: false })
     }
 
@@ -81,11 +89,23 @@ impl Target {
         Ok(())
     }
 
+    /// Submits the runs without waiting for them. Each request gets the uploaded JAR.
+    pub(crate) async fn submit_all(&self, requests: impl Iterator<Item = Value>) -> Result<()> {
+        let submit = |mut request: Value| async move {
+            request["jarId"] = json!(self.jar);
+            let (status, body) = self.rest.post("/run-async", &request).await?;
+            ensure!(status == 200, "failed to submit a run: {status} {body}");
+            Ok(())
+        };
+        stream::iter(requests).map(Ok).try_for_each_concurrent(CLIENTS, submit).await
+    }
+
     /// Completes the numbered runs as fast as the cluster allows.
     pub(crate) async fn run_all(&self, numbers: Range<usize>) -> Result<()> {
         stream::iter(numbers).map(Ok).try_for_each_concurrent(CLIENTS, |number| self.run(number)).await
     }
 
+    /// Returns the process ids of a role. An empty `role` selects all processes.
     pub(crate) fn pids(&self, role: &str) -> Vec<u32> {
         self.cluster.pids.iter().filter(|(name, _)| name.starts_with(role)).map(|(_, pid)| *pid).collect()
     }

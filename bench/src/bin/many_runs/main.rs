@@ -1,6 +1,9 @@
-//! Measures how the cost of job runs grows with their number and with the cluster. `cargo xtask bench --runs` builds and runs it.
+//! Measures the job service. `cargo xtask bench --runs` runs the parts that show how its cost grows with the number of runs
+//! and with the cluster. `cargo xtask bench --pairs` runs the part that compares each interface with a peer.
 //!
-//! Except in the comparison with Nomad, jobs are `/bin/true`, so the figures are those of the job service and not of a JVM.
+//!     many_runs --bin DIR --baseline DIR --etcd DIR pairs [--rows status,jar]
+//!
+//! Unless a figure is about a JVM, jobs are `/bin/true`.
 
 mod aged;
 mod clients;
@@ -8,24 +11,24 @@ mod console;
 mod history;
 mod load;
 mod nomad;
+mod pairs;
 mod placement;
-mod rate;
 mod schedules;
 mod submissions;
 mod traffic;
 mod width;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use clap::{Parser, ValueEnum};
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum Part {
-    /// Submissions and status queries per second, compared with the latest release and Nomad. It needs a Linux network namespace.
+    /// The cost of each interface, compared with a peer. It runs only if it is named.
+    Pairs,
+    /// Submissions per second, compared with the latest release and Nomad. It needs a Linux network namespace.
     Submissions,
-    /// Runs per second, compared with the latest release.
-    Rate,
     /// Memory and latency with 2,000 and with many finished runs.
     History,
     /// The store's traffic to one node, with 10 and with 200 nodes.
@@ -49,10 +52,16 @@ struct Args {
     /// The directory with the `metastored` and `metactl` to measure.
     #[arg(long)]
     bin: PathBuf,
-    /// The directory with the binaries of the latest release.
+    /// The directory with the binaries of the latest release, or of another build to compare with.
     #[arg(long)]
-    released: PathBuf,
-    /// Repetitions of the parts submissions, rate, schedules, nomad and aged.
+    baseline: Option<PathBuf>,
+    /// The directory with `etcd` and `etcdctl`, for the part pairs.
+    #[arg(long)]
+    etcd: Option<PathBuf>,
+    /// Only these comma-separated rows of the part pairs.
+    #[arg(long, value_enum, value_delimiter = ',')]
+    rows: Vec<pairs::Rows>,
+    /// Repetitions of the parts pairs, submissions, schedules, nomad and aged.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
     /// The number of finished runs in the large clusters of the parts history, console and aged.
@@ -63,26 +72,46 @@ struct Args {
     nodes: usize,
     /// What to measure.
     #[arg(value_enum, default_values = [
-        "submissions", "rate", "history", "traffic", "placement", "schedules", "nomad", "console", "aged",
+        "submissions", "history", "traffic", "placement", "schedules", "nomad", "console", "aged",
     ])]
     parts: Vec<Part>,
 }
 
+impl Args {
+    fn baseline(&self) -> Result<&Path> {
+        self.baseline.as_deref().context("this part needs --baseline")
+    }
+
+    fn starts_nomad(&self, part: Part) -> bool {
+        match part {
+            Part::Pairs => pairs::selected(&self.rows).contains(&pairs::Rows::Status),
+            part => matches!(part, Part::Submissions | Part::Nomad),
+        }
+    }
+}
+
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
-    let args = Args::parse();
-    println!("| figure | baseline | measured | ratio | target |\n|---|---|---|---|---|");
-    // Reruns this program for one part in its own network namespace, where that part is then measured.
-    let isolate = |part| nomad::isolate(part, &args.released, &args.bin, args.rounds);
+    let mut args = Args::parse();
+    if args.parts.iter().any(|part| args.starts_nomad(*part)) {
+        nomad::isolate()?;
+    }
+    // Servers and commands start in other directories.
+    for dir in [Some(&mut args.bin), args.baseline.as_mut(), args.etcd.as_mut()].into_iter().flatten() {
+        *dir = std::path::absolute(&*dir)?;
+    }
+    println!("| figure | measured | compared with | ratio | target |\n|---|---|---|---|---|");
     for part in &args.parts {
         match part {
-            Part::Submissions if !nomad::is_isolated() => isolate("submissions").await?,
-            Part::Nomad if !nomad::is_isolated() => isolate("nomad").await?,
-            Part::Submissions => submissions::measure(&args.released, &args.bin, args.rounds).await?,
-            Part::Rate => rate::measure(&args.released, &args.bin, args.rounds).await?,
+            Part::Pairs => {
+                let (baseline, etcd) = (args.baseline.as_deref(), args.etcd.as_deref());
+                let inputs = pairs::Inputs { bin: &args.bin, baseline, etcd, rounds: args.rounds.max(1) };
+                pairs::measure(&inputs, &args.rows).await?;
+            }
+            Part::Submissions => submissions::measure(args.baseline()?, &args.bin, args.rounds).await?,
             Part::History => history::measure(&args.bin, args.finished).await?,
             Part::Console => console::measure(&args.bin, args.finished).await?,
-            Part::Aged => aged::measure(&args.released, &args.bin, args.finished, args.rounds).await?,
+            Part::Aged => aged::measure(args.baseline()?, &args.bin, args.finished, args.rounds).await?,
             Part::Placement => placement::measure()?,
             Part::Schedules => schedules::measure(&args.bin, args.rounds).await?,
             Part::Nomad => nomad::measure(&args.bin, args.rounds).await?,
@@ -94,12 +123,19 @@ async fn main() -> Result<()> {
 }
 
 fn report(label: &str, baseline: f64, measured: f64, target: &str) {
-    println!("| {label} | {baseline:.1} | {measured:.1} | {:.2} | {target} |", measured / baseline);
+    let ratio = measured / baseline;
+    println!("| {label} | {} | {} | {ratio:.2} | {target} |", rounded(measured), rounded(baseline));
+}
+
+/// Formats a figure of 1 or more with at least three significant digits.
+fn rounded(figure: f64) -> String {
+    let decimals = [10.0, 100.0].into_iter().filter(|limit| figure < *limit).count();
+    format!("{figure:.decimals$}")
 }
 
 /// Reports the round with the median ratio. A round is one repetition, and gives `(baseline, measured)`.
 fn report_median(label: &str, mut rounds: Vec<(f64, f64)>, target: &str) {
-    eprintln!("{label}: {rounds:.0?}");
+    eprintln!("{label}: {rounds:.1?}");
     rounds.sort_by(|a, b| (a.1 / a.0).total_cmp(&(b.1 / b.0)));
     if let Some((baseline, measured)) = rounds.get(rounds.len() / 2) {
         report(label, *baseline, *measured, target);

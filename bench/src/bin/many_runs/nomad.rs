@@ -1,9 +1,10 @@
 //! Measures how many short JVM jobs per second Metastore, Nomad and `xargs` complete, four at a time. `xargs` is the upper
-//! bound. Also measures Nomad's dispatches and status queries, which are the baselines of the benchmark `submissions`.
+//! bound. Also starts the Nomad servers with which submissions and status queries are compared.
 //!
 //! In the job comparison, Metastore and Nomad are single processes that keep their state on disk. Each job requests 1 CPU and
 //! 512 MiB. Nomad runs in a network namespace of its own, so it can reach no other address.
 
+use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -11,13 +12,15 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use hyper::{HeaderMap, Method};
 use serde_json::{Value, json};
+use tempfile::TempDir;
 use testkit::Rest;
 use tokio::process::{Child, Command};
 
 use crate::clients::{self, Client, Throughput};
+use crate::load::hello_jar;
 use crate::report;
-use crate::submissions::{QUERIED_RUNS, QUERIES, SUBMISSIONS, WARM_UP};
 
+const SERVERS_URL: &str = "http://127.0.0.1:4646/v1";
 const JOBS: usize = 200;
 /// The options that Metastore gives such a job's JVM. They select the garbage collector, so Nomad and xargs get them too.
 const JVM_OPTIONS: [&str; 2] = ["-Xmx128m", "-XX:ActiveProcessorCount=1"];
@@ -27,7 +30,7 @@ const ISOLATED_ENV: &str = "MANY_RUNS_ISOLATED";
 
 /// Repeats the comparison `rounds` times. For each baseline, reports the round with the median ratio.
 pub(crate) async fn measure(bin: &Path, rounds: usize) -> Result<()> {
-    let jar = testkit::binaries::root().join("examples/hello.jar"); // With the argument "0", it exits at once.
+    let jar = hello_jar();
     let has_nomad = is_installed().await;
     let mut rates = Vec::new();
     for _ in 0..rounds.max(1) {
@@ -56,23 +59,15 @@ pub(crate) async fn is_installed() -> bool {
     is_installed
 }
 
-pub(crate) fn is_isolated() -> bool {
-    std::env::var_os(ISOLATED_ENV).is_some()
-}
-
-/// Reruns this program for the benchmark `part` in a new network namespace, and prints its table without the two header
-/// lines. `released_bin` and `bin` are the directories with the binaries of the latest release and of this build.
-pub(crate) async fn isolate(part: &str, released_bin: &Path, bin: &Path, rounds: usize) -> Result<()> {
-    let mut unshare = Command::new("unshare");
-    unshare
-        .args(["--net", "sh", "-c", r#"ip link set lo up && exec "$@""#, "sh"])
-        .arg(std::env::current_exe()?);
-    unshare.arg("--bin").arg(bin).arg("--released").arg(released_bin);
-    unshare.args(["--rounds", &rounds.to_string(), part]);
-    let output = unshare.env(ISOLATED_ENV, "1").stdout(Stdio::piped()).spawn()?.wait_with_output().await?;
-    ensure!(output.status.success(), "the comparison with Nomad failed");
-    String::from_utf8(output.stdout)?.lines().skip(2).for_each(|row| println!("{row}"));
-    Ok(())
+/// Starts this program again in a new network namespace. Returns only if it is already in that namespace, or fails.
+pub(crate) fn isolate() -> Result<()> {
+    if std::env::var_os(ISOLATED_ENV).is_some() {
+        return Ok(());
+    }
+    let mut unshare = std::process::Command::new("unshare");
+    unshare.args(["--net", "sh", "-c", r#"ip link set lo up && exec "$@""#, "sh"]);
+    unshare.arg(std::env::current_exe()?).args(std::env::args_os().skip(1));
+    Err(unshare.env(ISOLATED_ENV, "1").exec()).context("failed to start unshare")
 }
 
 async fn time_xargs(jar: &Path) -> Result<Duration> {
@@ -102,7 +97,7 @@ async fn time_metastore(bin: &Path, jar: &Path) -> Result<Duration> {
 }
 
 async fn time_nomad(jar: &Path) -> Result<Duration> {
-    let (dir, rest) = (tempfile::tempdir()?, Rest::new("http://127.0.0.1:4646/v1"));
+    let (dir, rest) = (tempfile::tempdir()?, Rest::new(SERVERS_URL));
     let options = json!({
         "fingerprint.denylist": "env_aws,env_gce,env_azure,env_digitalocean,consul,vault",
         "driver.allowlist": "raw_exec",
@@ -138,53 +133,71 @@ pub(crate) enum Token {
     Unique,
 }
 
-pub(crate) struct Rates {
-    pub dispatches: Throughput,
-    pub queries_per_second: f64,
+/// Three Nomad servers without clients, TLS or ACLs, which have one parameterized job. Call [`isolate`] first.
+pub(crate) struct Servers {
+    processes: Vec<(Child, TempDir)>,
+    addresses: Vec<String>,
 }
 
-/// Dispatches a parameterized job on three new servers without clients, TLS or ACLs, and queries the dispatched jobs. The
-/// numbers of requests are those of the benchmark `submissions`.
-pub(crate) async fn measure_servers(token: Token) -> Result<Rates> {
-    let (mut servers, mut addresses) = (Vec::new(), Vec::new());
-    for port in [4646, 4656, 4666] {
-        let join = json!({ "retry_join": ["127.0.0.1:4648"], "retry_interval": "1s" });
-        let config = json!({
-            "name": format!("server-{port}"), "ports": { "http": port, "rpc": port + 1, "serf": port + 2 },
-            "server": { "enabled": true, "bootstrap_expect": 3, "server_join": join },
-        });
-        let dir = tempfile::tempdir()?;
-        servers.push((start_agent(config, dir.path())?, dir));
-        addresses.push(format!("127.0.0.1:{port}"));
+impl Servers {
+    pub(crate) async fn start() -> Result<Self> {
+        let (mut processes, mut addresses) = (Vec::new(), Vec::new());
+        for port in [4646, 4656, 4666] {
+            let join = json!({ "retry_join": ["127.0.0.1:4648"], "retry_interval": "1s" });
+            let config = json!({
+                "name": format!("server-{port}"), "ports": { "http": port, "rpc": port + 1, "serf": port + 2 },
+                "server": { "enabled": true, "bootstrap_expect": 3, "server_join": join },
+            });
+            let dir = tempfile::tempdir()?;
+            processes.push((start_agent(config, dir.path())?, dir));
+            addresses.push(format!("127.0.0.1:{port}"));
+        }
+        let rest = Rest::new(SERVERS_URL);
+        poll_until(&rest, "/status/peers", |peers| peers[2].is_string()).await?; // All three have joined.
+        let task = json!({ "Name": "t", "Driver": "raw_exec", "Config": { "command": "/bin/true" } });
+        let job = json!({ "ID": "t", "Type": "batch", "ParameterizedJob": {}, "TaskGroups": [{ "Name": "g", "Tasks": [task] }] });
+        ensure!(rest.post("/jobs", &json!({ "Job": job })).await?.0 == 200, "Nomad rejected the job");
+        Ok(Self { processes, addresses })
     }
-    let rest = Rest::new("http://127.0.0.1:4646/v1");
-    poll_until(&rest, "/status/peers", |peers| peers[2].is_string()).await?; // All three have joined.
-    let task = json!({ "Name": "t", "Driver": "raw_exec", "Config": { "command": "/bin/true" } });
-    let job = json!({ "ID": "t", "Type": "batch", "ParameterizedJob": {}, "TaskGroups": [{ "Name": "g", "Tasks": [task] }] });
-    ensure!(rest.post("/jobs", &json!({ "Job": job })).await?.0 == 200, "Nomad rejected the job");
-    let mut clients = Client::connect_all(&addresses, None, &HeaderMap::new()).await?;
-    let dispatch = async |client: &mut Client, _| {
-        let path = match token {
-            Token::Without => "/v1/job/t/dispatch".to_owned(),
-            Token::Unique => format!("/v1/job/t/dispatch?idempotency_token={:x}", rand::random::<u64>()),
+
+    pub(crate) fn pids(&self) -> Vec<u32> {
+        self.processes.iter().filter_map(|(process, _)| process.id()).collect()
+    }
+
+    pub(crate) async fn connect(&self) -> Result<Vec<Client>> {
+        Client::connect_all(&self.addresses, None, &HeaderMap::new()).await
+    }
+
+    pub(crate) async fn dispatch(&self, count: usize, token: Token) -> Result<Throughput> {
+        let dispatch = async |client: &mut Client, _| {
+            let path = match token {
+                Token::Without => "/v1/job/t/dispatch".to_owned(),
+                Token::Unique => format!("/v1/job/t/dispatch?idempotency_token={:x}", rand::random::<u64>()),
+            };
+            client.send(Method::POST, &path, "{}".into()).await
         };
-        client.send(Method::POST, &path, "{}".into()).await
-    };
-    clients::measure(&mut clients, WARM_UP, dispatch).await?;
-    let (_, jobs) = rest.get(&format!("/jobs?prefix=t/dispatch&per_page={QUERIED_RUNS}")).await?;
-    let ids = jobs.as_array().into_iter().flatten().filter_map(|job| job["ID"].as_str());
-    let paths: Vec<String> = ids.map(|id| format!("/v1/job/{}/summary", id.replace('/', "%2F"))).collect();
-    ensure!(paths.len() == QUERIED_RUNS, "Nomad lists only {} dispatched jobs", paths.len());
-    let query = async |client: &mut Client, number: usize| {
-        client.send(Method::GET, &paths[number % QUERIED_RUNS], String::new()).await
-    };
-    clients::measure(&mut clients, WARM_UP, query).await?;
-    let queries_per_second = clients::measure(&mut clients, QUERIES, query).await?.per_second;
-    let dispatches = clients::measure(&mut clients, SUBMISSIONS, dispatch).await?;
-    for (mut server, _dir) in servers {
-        server.kill().await?;
+        clients::measure(&mut self.connect().await?, count, dispatch).await
     }
-    Ok(Rates { dispatches, queries_per_second })
+
+    /// Dispatches `count` jobs, and returns the paths of their summaries.
+    pub(crate) async fn summary_paths(&self, count: usize) -> Result<Vec<String>> {
+        self.dispatch(count, Token::Without).await?;
+        let (_, jobs) =
+            Rest::new(SERVERS_URL).get(&format!("/jobs?prefix=t/dispatch&per_page={count}")).await?;
+        let ids = jobs.as_array().into_iter().flatten().filter_map(|job| job["ID"].as_str());
+        let paths: Vec<String> =
+            ids.map(|id| format!("/v1/job/{}/summary", id.replace('/', "%2F"))).collect();
+        ensure!(paths.len() == count, "Nomad lists only {} dispatched jobs", paths.len());
+        Ok(paths)
+    }
+
+    /// Waits until the servers have exited, so that their ports are free.
+    pub(crate) async fn stop(self) -> Result<()> {
+        for (mut process, _dir) in self.processes {
+            process.kill().await?;
+        }
+        Ok(())
+    }
 }
 
 /// Starts an agent that listens on loopback and contacts no other service.
@@ -199,7 +212,8 @@ fn start_agent(mut config: Value, dir: &Path) -> Result<Child> {
     start(Command::new("nomad").args(["agent", "-config=agent.json"]), dir)
 }
 
-fn start(command: &mut Command, dir: &Path) -> Result<Child> {
+/// Starts a server in `dir`. Dropping the result kills it.
+pub(crate) fn start(command: &mut Command, dir: &Path) -> Result<Child> {
     Ok(command.current_dir(dir).stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true).spawn()?)
 }
 
@@ -210,7 +224,7 @@ async fn stop(mut server: Child, time: Duration) -> Result<Duration> {
     Ok(time)
 }
 
-async fn poll_until(rest: &Rest, path: &str, condition: impl Fn(&Value) -> bool) -> Result<()> {
+pub(crate) async fn poll_until(rest: &Rest, path: &str, condition: impl Fn(&Value) -> bool) -> Result<()> {
     let started = Instant::now();
     while !rest.get(path).await.is_ok_and(|(_, body)| condition(&body)) {
         ensure!(started.elapsed() <= TIMEOUT, "timed out polling {path}");

@@ -101,7 +101,7 @@ fn raise_priority(pid: u32) -> Result<()> {
 async fn timed<T>(step: &str, work: impl Future<Output = Result<T>>) -> Result<T> {
     let started = Instant::now();
     let result = work.await.with_context(|| format!("failed to {step}"))?;
-    println!("| {step}, s | | {:.1} | | |", started.elapsed().as_secs_f64());
+    println!("| {step}, s | {:.1} | | | |", started.elapsed().as_secs_f64());
     Ok(result)
 }
 
@@ -121,7 +121,7 @@ async fn report_idle_cpu(target: &Target) {
     sleep(OBSERVATION).await;
     for ((role, before), after) in ROLES.iter().zip(before).zip(used()) {
         let percent = 100.0 * (after - before).as_secs_f64() / OBSERVATION.as_secs_f64();
-        println!("| idle CPU of all processes `{role}`, percent of a core | | {percent:.0} | | |");
+        println!("| idle CPU of all processes `{role}`, percent of a core | {percent:.0} | | | |");
     }
 }
 

@@ -11,7 +11,6 @@ public final class Trial {
     public static void main(String[] args) throws Exception {
         Instant first = Instant.now();
         switch (args[0]) {
-            case "stamp" -> stamp(Path.of(args[1]), first);
             case "stamp-attempt" -> {
                 stamp(Path.of(args[1], System.getenv("JOB_ATTEMPT")), first);
                 Thread.currentThread().join();

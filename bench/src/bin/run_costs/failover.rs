@@ -1,7 +1,7 @@
 //! Measures failover with default settings: from SIGKILL of a node or a dispatcher until another process takes over.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use raft_tests::measurements::{Latencies, ms, pss_mib};
@@ -10,10 +10,10 @@ use raft_tests::{RECOVERY, job_of, owner_of, run_request};
 use serde_json::json;
 use testkit::{Cluster, ClusterOptions, Rest, eventually_async};
 
-use crate::first_line::{unix_time, wait_for_timestamp};
 use crate::trial;
 
 const ROUNDS: usize = 10;
+const MAIN_START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Uses three replicas and two dispatchers, with two nodes (`jobmasters`) or with dispatchers that run the jobs themselves.
 pub(crate) async fn measure() -> Result<()> {
@@ -45,7 +45,7 @@ async fn kill_nodes(cluster: &mut Cluster, jar: &str, timestamp_dir: &Path) -> R
     // With `stamp-attempt`, each attempt of the job writes its start time to a file named after the attempt's number.
     for attempt in 2..ROUNDS + 2 {
         let owner = owner_of(&rest, "moves").await;
-        let killed_at = unix_time();
+        let killed_at = SystemTime::now().duration_since(UNIX_EPOCH)?; // main() reads the same clock.
         cluster.kill(&owner);
         let restarted_at = wait_for_timestamp(&timestamp_dir.join(attempt.to_string())).await?;
         failovers.push(restarted_at.saturating_sub(killed_at));
@@ -54,6 +54,12 @@ async fn kill_nodes(cluster: &mut Cluster, jar: &str, timestamp_dir: &Path) -> R
     rest.patch(&format!("/jobs/{job}?mode=cancel")).await?;
     print_times("node killed, until main() runs on another", &failovers);
     Ok(())
+}
+
+/// Waits until main() has written its timestamp to `file`, and returns it.
+async fn wait_for_timestamp(file: &Path) -> Result<Duration> {
+    let read = || async { std::fs::read_to_string(file).map_err(|error| error.to_string()) };
+    Ok(Duration::from_micros(eventually_async(MAIN_START_TIMEOUT, "main() starts", read).await.parse()?))
 }
 
 /// Repeatedly kills and restarts the dispatcher that owns a queued run, so that the other dispatcher adopts the run.

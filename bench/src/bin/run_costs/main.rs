@@ -1,13 +1,12 @@
 //! Measures the overhead of *runs* (job submissions) and their jobs on real clusters, mostly against a baseline.
 //!
-//!     run_costs [first-line] [posts] [blocked] [many] [split] [failover]      (all of them by default)
+//!     run_costs [posts] [blocked] [many] [split] [failover]      (all of them by default)
 //!
-//! All parts need an idle machine. `first-line`, `blocked` and `failover` also need a JDK of 14 or newer.
+//! All parts need an idle machine. `blocked` and `failover` also need a JDK of 14 or newer.
 //! Run with `cargo run --release -p bench --bin run_costs`.
 
 mod blocked; // The REST server's latency while the main() methods of jobs block.
 mod failover; // From SIGKILL of a server until another has its work.
-mod first_line; // From a POST to the first line of the job's main().
 mod many; // The latency of queries among 10,000 runs.
 mod posts; // The latency of a submission.
 mod split; // Resource usage with jobs on the dispatcher, and on a separate node.
@@ -17,7 +16,7 @@ use anyhow::{Result, bail};
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let parts = ["first-line", "posts", "blocked", "many", "split", "failover"];
+    let parts = ["posts", "blocked", "many", "split", "failover"];
     let mut selected: Vec<String> = std::env::args().skip(1).collect();
     if selected.is_empty() {
         selected = parts.map(str::to_owned).to_vec();
@@ -28,7 +27,6 @@ async fn main() -> Result<()> {
     for part in &selected {
         println!("== {part}");
         match part.as_str() {
-            "first-line" => first_line::measure().await?,
             "posts" => posts::measure().await?,
             "blocked" => blocked::measure().await?,
             "many" => many::measure().await?,
