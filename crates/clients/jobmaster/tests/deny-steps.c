@@ -24,6 +24,7 @@ long syscall(long number, ...) {
   va_end(list);
   long flags = number == SYS_clone ? args[0] : number == SYS_clone3 ? *(long *)args[0] : 0;
   if ((flags & CLONE_NEWPID) && denied(flags & CLONE_NEWUSER ? "user-clone" : "root-clone")) return -1;
+  if (number == SYS_mount_setattr && denied("mount-setattr")) return -1;
   long (*next)(long, ...) = dlsym(RTLD_NEXT, "syscall");
   return next(number, args[0], args[1], args[2], args[3], args[4], args[5]);
 }

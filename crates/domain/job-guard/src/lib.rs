@@ -229,15 +229,14 @@ fn start(
         format!("failed to watch the program: {e}")
     })?;
     let (done, output_done) = mpsc::channel();
-    let (attempt, noted) = (dir.clone(), done.clone());
-    std::thread::spawn(move || {
-        let _ = attempt.note_guard(isolation, &failed);
-        drop(noted);
-    });
-    for (name, from) in [("stdout", out.0), ("stderr", err.0)] {
-        let (path, limit, done) = (dir.path().to_path_buf(), spec.stream_limit_bytes, done.clone());
+    for (name, from, note) in [("stdout", out.0, None), ("stderr", err.0, Some(failed))] {
+        let (dir, limit, done) = (dir.clone(), spec.stream_limit_bytes, done.clone());
         std::thread::spawn(move || {
-            capture(&path, name, limit, from, &new_mask(&extras::hidden()));
+            // Here and not in the main thread, which must not wait for the disk.
+            if let Some(failed) = note {
+                let _ = dir.note_guard(isolation, &failed);
+            }
+            capture(dir.path(), name, limit, from, &new_mask(&extras::hidden()));
             drop(done);
         });
     }

@@ -218,6 +218,19 @@ pub(crate) fn mount(
     })
 }
 
+/// Calls mount_setattr(2) to add flags to the mount at `target`, and with `AT_RECURSIVE` as `scope` to all mounts below it.
+/// Only `MS_RDONLY`, `MS_NOSUID`, `MS_NODEV` and `MS_NOEXEC` are valid, because their attributes have the same values.
+pub(crate) fn add_mount_flags(target: &Path, flags: libc::c_ulong, scope: libc::c_int) -> io::Result<()> {
+    let target = CString::new(target.as_os_str().as_bytes())?;
+    let attributes = libc::mount_attr { attr_set: flags as _, attr_clr: 0, propagation: 0, userns_fd: 0 };
+    let (path, size) = (target.as_ptr(), size_of::<libc::mount_attr>());
+    // SAFETY: the string ends with NUL, the size describes the attributes, and both live until the call returns.
+    let result = unsafe {
+        libc::syscall(libc::SYS_mount_setattr, libc::AT_FDCWD, path, scope, &raw const attributes, size)
+    };
+    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+}
+
 /// Detaches the mount at `target` and all mounts below it.
 pub(crate) fn detach_mount(target: &CStr) -> io::Result<()> {
     // SAFETY: the string ends with NUL.

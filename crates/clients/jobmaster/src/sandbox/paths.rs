@@ -8,6 +8,8 @@ use std::fs;
 use std::path::{Component, Path, PathBuf};
 
 use job_guard::sandbox::Bind;
+use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
+use rustix::io::Errno;
 
 use super::account::{EXECUTE, READ, permits};
 use crate::config::sandbox::Account;
@@ -26,8 +28,12 @@ pub(super) struct Resolved {
 impl Resolved {
     /// Resolves as much of `path` as exists.
     pub(crate) fn of(path: &Path) -> Self {
+        let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+        if is_direct(&path) {
+            return Self { path: path.components().collect(), links: Vec::new() };
+        }
         let mut resolved = Self { path: "/".into(), links: Vec::new() };
-        resolved.follow(&std::path::absolute(path).unwrap_or_else(|_| path.to_owned()));
+        resolved.follow(&path);
         resolved
     }
 
@@ -59,6 +65,16 @@ impl Resolved {
     pub(crate) fn depends_on(&self, dir: &Path) -> bool {
         self.path.starts_with(dir) || self.links.iter().any(|(link, _)| link.starts_with(dir))
     }
+}
+
+/// Returns true if the path is known to have no link and no `..`. Each attempt resolves about a hundred paths, and this
+/// replaces a system call for each of their components.
+fn is_direct(path: &Path) -> bool {
+    let open =
+        || openat2(CWD, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), ResolveFlags::NO_SYMLINKS);
+    path.is_absolute()
+        && !path.components().any(|component| component == Component::ParentDir)
+        && matches!(open(), Ok(_) | Err(Errno::NOENT))
 }
 
 /// The paths that jobs do not see.
@@ -154,6 +170,16 @@ impl Visible {
         }
     }
 
+    /// Drops the read-only paths that a read-only bind already shows, because each would cost a mount.
+    pub(crate) fn drop_nested(&mut self) {
+        let is_shown =
+            |path: &Path| path.ancestors().skip(1).find_map(|dir| self.binds.get(dir)) == Some(&false);
+        let nested = self.binds.iter().filter(|(path, is_writable)| !**is_writable && is_shown(path));
+        for path in Vec::from_iter(nested.map(|(path, _)| path.clone())) {
+            self.binds.remove(&path);
+        }
+    }
+
     pub(crate) fn binds(&self) -> Vec<Bind> {
         self.binds
             .iter()
@@ -175,6 +201,45 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
+
+    #[test]
+    fn a_link_is_found_wherever_it_is_in_a_path() {
+        let scratch = tempfile::tempdir().unwrap();
+        let top = scratch.path().canonicalize().unwrap();
+        fs::create_dir(top.join("dir")).unwrap();
+        symlink("dir", top.join("link")).unwrap();
+        symlink("gone", top.join("dangling")).unwrap();
+        for (path, expected, links) in [
+            ("dir/./", "dir", 0),
+            ("missing/file", "missing/file", 0),
+            ("link", "dir", 1),
+            ("link/missing", "dir/missing", 1),
+            ("dangling/file", "gone/file", 1),
+            ("missing/../link", "dir", 1),
+        ] {
+            let resolved = Resolved::of(&top.join(path));
+            assert_eq!((resolved.path, resolved.links.len()), (top.join(expected), links), "{path}");
+        }
+    }
+
+    #[test]
+    fn a_nested_path_is_mounted_only_if_that_changes_what_a_job_may_do() {
+        let all = [
+            ("/a", false),
+            ("/a/b", false),
+            ("/a/b/c", false),
+            ("/a/w", true),
+            ("/a/w/r", false),
+            ("/ab", false),
+        ];
+        let binds = all.map(|(path, is_writable)| (PathBuf::from(path), is_writable)).into();
+        let mut visible = Visible { binds, ..Visible::default() };
+        visible.drop_nested();
+        assert_eq!(
+            Vec::from_iter(visible.binds.into_keys()),
+            ["/a", "/a/w", "/a/w/r", "/ab"].map(PathBuf::from)
+        );
+    }
 
     #[test]
     fn a_directory_with_a_hidden_path_is_replaced_by_its_other_entries() {

@@ -165,6 +165,7 @@ impl Policy {
                 .filter(|(_, copy)| copy.is_file())
                 .for_each(|(file, copy)| visible.redirect(&file, copy));
         }
+        visible.drop_nested();
         let mut links = visible.links();
         links.extend(DEVICE_LINKS.map(|(link, target)| (link.into(), target.into())));
         // The JVM takes user.name and user.home from here.

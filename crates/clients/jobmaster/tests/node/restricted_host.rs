@@ -12,7 +12,7 @@ use server_runtime::ByteSize;
 use crate::common::{Cluster, deploy, fake_main, spec};
 use crate::launch::{hello, java_options};
 
-fn compile_injector(cluster: &Cluster) -> PathBuf {
+pub(crate) fn compile_injector(cluster: &Cluster) -> PathBuf {
     let library = cluster.dir.path().join("deny-steps.so");
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/deny-steps.c");
     let status = Command::new("cc").args(["-shared", "-fPIC", source, "-ldl", "-o"]).arg(&library).status();
@@ -25,9 +25,10 @@ fn compile_injector(cluster: &Cluster) -> PathBuf {
 /// - `root-clone`, `user-clone`: creating a PID namespace without, or with, a user namespace;
 /// - `setgroups`, `gid_map`, `uid_map`: opening that file in `/proc/self`;
 /// - `proc-mount`: mounting `/proc`;
+/// - `mount-setattr`: the system call of that name, which Linux lacks before 5.12;
 /// - `crash`: the guard's init process exits while it sets up the user namespace;
 /// - `job-group`: creating the attempt's cgroup.
-fn denying(steps: &str, injector: &Path, mut options: NodeOptions) -> NodeOptions {
+pub(crate) fn denying(steps: &str, injector: &Path, mut options: NodeOptions) -> NodeOptions {
     let wrapper = ["env".to_owned(), format!("LD_PRELOAD={}", injector.display()), format!("DENY={steps}")];
     options.guard.splice(..0, wrapper.map(Into::into));
     options

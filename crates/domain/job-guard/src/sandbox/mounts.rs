@@ -13,11 +13,15 @@ use rustix::fs::Mode;
 use rustix::process::{pivot_root, umask};
 
 use super::{Bind, Root, open_without_links};
-use crate::sys::{detach_mount, mount, unshare_ipc};
+use crate::sys::{add_mount_flags, detach_mount, mount, unshare_ipc};
 
 /// The paths of the job's temporary directory.
 const TMP: [&str; 2] = ["/tmp", "/var/tmp"];
 const SHARED_MEMORY: &str = "/dev/shm";
+/// The mounts that are no binds, and whether each is writable. `/proc` is not, because user 0 can write the kernel's
+/// settings without any capability.
+const OWN_MOUNTS: [(&str, bool); 5] =
+    [("/", false), ("/proc", false), (SHARED_MEMORY, true), (TMP[0], true), (TMP[1], true)];
 
 /// Makes `root` the root of this process. `memory_bytes` bounds `/dev/shm`.
 pub(super) fn enter(root: &Root, memory_bytes: Option<u64>) -> Result<(), String> {
@@ -30,38 +34,66 @@ pub(super) fn enter(root: &Root, memory_bytes: Option<u64>) -> Result<(), String
     root.mount_own(memory_bytes)?;
     // Before the binds: afterwards a path could lead into a directory of the host.
     root.create_entries()?;
+    // This needs Linux 5.12. Without it, the mounts are restricted one by one, which costs three times as much.
+    let is_restricted = restrict_own_mounts().is_ok();
     for bind in &root.binds {
-        root.bind(bind).map_err(failed("bind", &bind.path))?;
+        mount_bind(bind).map_err(failed("bind", &bind.path))?;
+        if is_restricted {
+            add_mount_flags(
+                &inside(&bind.path),
+                restrictions(&bind.path, bind.is_writable),
+                libc::AT_RECURSIVE,
+            )
+            .map_err(failed("restrict the mount", &bind.path))?;
+        }
     }
-    root.restrict_mounts()?;
-    switch_to(&root.staging).map_err(failed("change the root to", &root.staging))?;
+    if !is_restricted {
+        root.restrict_listed_mounts()?;
+    }
+    switch_root().map_err(failed("change the root to", &root.staging))?;
     umask(mask);
     Ok(())
 }
 
+/// Returns the path of a job's file while its root is assembled. It is relative, because the kernel would otherwise walk
+/// down to the attempt's directory for each of several hundred calls.
+fn inside(path: &Path) -> PathBuf {
+    Path::new(".").join(path.strip_prefix("/").unwrap_or(path))
+}
+
+fn mount_bind(bind: &Bind) -> io::Result<()> {
+    let opened = bind.is_replaceable.then(|| open_without_links(&bind.path)).transpose()?;
+    let pinned = opened.as_ref().map(|opened| PathBuf::from(format!("/proc/self/fd/{}", opened.as_raw_fd())));
+    mount(pinned.as_ref().unwrap_or(&bind.path), &inside(&bind.path), "", MS_BIND | MS_REC, "")
+}
+
+/// Returns the flags that the job's mount at `path` must have.
+fn restrictions(path: &Path, is_writable: bool) -> c_ulong {
+    MS_NOSUID | if is_writable { 0 } else { MS_RDONLY } | if path.starts_with("/dev") { 0 } else { MS_NODEV }
+}
+
+/// Restricts [`OWN_MOUNTS`]. It must precede the binds, which can cover them.
+fn restrict_own_mounts() -> io::Result<()> {
+    OWN_MOUNTS.into_iter().try_for_each(|(path, is_writable)| {
+        let path = Path::new(path);
+        add_mount_flags(&inside(path), restrictions(path, is_writable), 0)
+    })
+}
+
 impl Root {
-    fn inside(&self, path: impl AsRef<Path>) -> PathBuf {
-        let path = path.as_ref();
-        self.staging.join(path.strip_prefix("/").unwrap_or(path))
-    }
-
-    fn bind(&self, bind: &Bind) -> io::Result<()> {
-        let opened = bind.is_replaceable.then(|| open_without_links(&bind.path)).transpose()?;
-        let pinned =
-            opened.as_ref().map(|opened| PathBuf::from(format!("/proc/self/fd/{}", opened.as_raw_fd())));
-        mount(pinned.as_ref().unwrap_or(&bind.path), &self.inside(&bind.path), "", MS_BIND | MS_REC, "")
-    }
-
-    /// Mounts the file systems that belong to this job alone.
+    /// Mounts the file systems that belong to this job alone, and makes its root the working directory.
     fn mount_own(&self, memory_bytes: Option<u64>) -> Result<(), String> {
         let at = |path: &str, source: &Path, kind: &str, flags: c_ulong, options: &str| {
-            let target = self.inside(path);
+            let target = inside(Path::new(path));
             let mounted =
                 fs::create_dir_all(&target).and_then(|()| mount(source, &target, kind, flags, options));
             mounted.map_err(failed("mount", Path::new(path)))
         };
         let (tmpfs, flags) = (Path::new("tmpfs"), MS_NOSUID | MS_NODEV);
-        at("/", tmpfs, "tmpfs", flags, "mode=0755")?;
+        fs::create_dir_all(&self.staging)
+            .and_then(|()| mount(tmpfs, &self.staging, "tmpfs", flags, "mode=0755"))
+            .and_then(|()| std::env::set_current_dir(&self.staging))
+            .map_err(failed("mount", Path::new("/")))?;
         at("/proc", Path::new("proc"), "proc", flags | MS_NOEXEC, "")?;
         let size = memory_bytes.map(|bytes| format!(",size={bytes}")).unwrap_or_default();
         at(SHARED_MEMORY, tmpfs, "tmpfs", flags, &format!("mode=1777{size}"))?;
@@ -71,8 +103,13 @@ impl Root {
     /// Creates the mount points, the generated files and the links.
     fn create_entries(&self) -> Result<(), String> {
         let create = |path: &Path, make: &dyn Fn(&Path) -> io::Result<()>| {
-            let inside = self.inside(path);
-            let made = inside.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| make(&inside));
+            let at = inside(path);
+            let made = make(&at).or_else(|error| match at.parent() {
+                Some(parent) if error.kind() == io::ErrorKind::NotFound => {
+                    fs::create_dir_all(parent).and_then(|()| make(&at))
+                }
+                _ => Err(error),
+            });
             made.or_else(|e| if e.kind() == io::ErrorKind::AlreadyExists { Ok(()) } else { Err(e) })
                 .map_err(failed("create", path))
         };
@@ -89,7 +126,7 @@ impl Root {
     }
 
     /// Makes every mount read-only that is not meant to be writable, including those that came with a bind.
-    fn restrict_mounts(&self) -> Result<(), String> {
+    fn restrict_listed_mounts(&self) -> Result<(), String> {
         let table = Path::new("/proc/self/mountinfo");
         let lines = fs::read(table).map_err(failed("read", table))?;
         let mut is_found = false;
@@ -98,13 +135,10 @@ impl Root {
             is_found = true;
             let path = Path::new("/").join(path);
             let bind = self.binds.iter().rfind(|bind| path.starts_with(&bind.path));
-            let is_own = || path == Path::new(SHARED_MEMORY) || TMP.iter().any(|tmp| path == Path::new(tmp));
-            // /proc is read-only too: user 0 can write the kernel's settings without any capability.
+            let is_own =
+                || OWN_MOUNTS.iter().any(|(own, is_writable)| *is_writable && path == Path::new(own));
             let is_writable = bind.map_or_else(is_own, |bind| bind.is_writable);
-            let flags = MS_NOSUID
-                | if is_writable { 0 } else { MS_RDONLY }
-                | if path.starts_with("/dev") { 0 } else { MS_NODEV };
-            match remount(&point, flags) {
+            match remount(&point, restrictions(&path, is_writable)) {
                 // A nested mount that is covered by another one, or that init cannot reach. Neither can the job.
                 Err(e)
                     if bind.is_some_and(|bind| bind.path != path)
@@ -123,8 +157,8 @@ fn remount(point: &Path, flags: c_ulong) -> io::Result<()> {
     mount(Path::new("none"), point, "", MS_REMOUNT | MS_BIND | kept | flags, "")
 }
 
-fn switch_to(root: &Path) -> io::Result<()> {
-    std::env::set_current_dir(root)?;
+/// Makes the working directory the root.
+fn switch_root() -> io::Result<()> {
     // This stacks the old root on the new one, from where it is detached.
     pivot_root(".", ".")?;
     detach_mount(c".")?;

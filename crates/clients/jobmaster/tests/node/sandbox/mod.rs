@@ -21,6 +21,7 @@ use self::host::{Host, NodeUser, allows_namespaces, runs_in_child_as};
 use crate::common::{TestNode, deploy, snapshot_files, spec};
 use crate::flink::fake::FakeFlink;
 use crate::launch::{configured, hello};
+use crate::restricted_host::{compile_injector, denying};
 
 const ROOT_AND_UNPRIVILEGED: [NodeUser; 2] = [NodeUser::Root, NodeUser::Unprivileged];
 
@@ -128,6 +129,28 @@ async fn a_job_reaches_only_its_own_files_and_the_shared_paths() {
     host.cluster.cancel(&neighbor).await;
     assert_eq!(host.cluster.until_final_state(&neighbor).await, JobState::Canceled);
     node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mounts_have_the_same_restrictions_on_a_kernel_without_mount_setattr() {
+    if !allows_namespaces() {
+        return;
+    }
+    for steps in ["", "mount-setattr"] {
+        let host = Host::new().await;
+        let options = denying(steps, &compile_injector(&host.cluster), host.options());
+        let (node, program) = host.start(options).await;
+        let allowed = ["echo x | tee own /tmp/own /var/tmp/own /dev/shm/own $TOP/shared/own /dev/null"];
+        // The fifth field is the mount point, and the sixth has its flags.
+        let denied = [
+            "cut -d ' ' -f 5,6 /proc/self/mountinfo | grep -E '^/((proc|sys|usr|etc)[^ ]*)? rw'",
+            "cut -d ' ' -f 5,6 /proc/self/mountinfo | grep -v nosuid",
+            "cut -d ' ' -f 5,6 /proc/self/mountinfo | grep -v -e ^/dev/ -e nodev",
+            "echo x > $TOP/a/icp/app/1.0.0/own",
+        ];
+        host.check(&node, &program, "", &allowed, &denied).await;
+        node.stop().await;
+    }
 }
 
 /// While a job runs, a hidden file and a hidden directory are replaced by renames, as in a key rotation. If the sandbox
