@@ -10,7 +10,7 @@ use records::{
     JobId, Scope, TriggerId, View,
     history::{Timeline, timeline},
     jobs::{self, JobView},
-    keys::{JobKey, RunKey, RunOwnerKey, encode_segment},
+    keys::{JobKey, RunOwnerKey, encode_segment},
     record::{Job, Phase},
     runs::{RunState, job_of},
 };
@@ -168,13 +168,19 @@ impl Client<'_> {
         self.until(&Report::scope(id, Some(trigger)), timeout, check).await
     }
 
-    /// Waits briefly until a dispatcher has completed the run, which it does after the job's end.
-    pub async fn await_completion(self, trigger: &TriggerId) -> Result<(), Failure> {
-        let check = |view: &View| {
-            let is_open = view.get(&RunKey::new(trigger))?.is_some_and(|run| run.phase != Phase::Completed);
-            Ok(if is_open { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
-        };
-        self.until(&Scope::run(trigger), Some(self.timeout()), check).await.map(drop)
+    /// Waits briefly until a dispatcher has completed the run of `report`, which it does after the job's end. Returns the
+    /// latest report.
+    pub async fn await_completion(self, trigger: &TriggerId, mut report: Report) -> Result<Report, Failure> {
+        let is_open = |report: &Report| report.run.as_ref().is_some_and(|run| run.phase != Phase::Completed);
+        if is_open(&report) {
+            let id = report.job_id.clone();
+            let check = |newer: Report| {
+                report = newer;
+                Ok(if is_open(&report) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+            };
+            self.watch_run(trigger, &id, Some(self.timeout()), check).await?;
+        }
+        Ok(report)
     }
 
     /// Deletes a run. Returns true if its job is still being cancelled.

@@ -17,7 +17,7 @@ use std::time::Duration;
 use clap::Subcommand;
 use ctl_client::{
     cli::{Globals, duration},
-    client::{JobName, LONG_PREFIX, SHORT_PREFIX},
+    client::{JobName, LONG_PREFIX, Report, SHORT_PREFIX},
     exit::{CommandResult, OK},
     show,
 };
@@ -127,7 +127,10 @@ impl Run {
             Self::Savepoint(savepoint) => savepoint.run(globals, false).await,
             Self::Stop(savepoint) => savepoint.run(globals, true).await,
             Self::List(list) => list.run(globals).await,
-            Self::Status { trigger } => status(globals, &trigger.run(client).await?).await,
+            Self::Status { trigger } => {
+                let trigger = trigger.run(client).await?;
+                print_status(globals, &trigger, &client.run(&trigger).await?)
+            }
             Self::Describe { trigger } => {
                 describe(globals, &trigger.job_of_run(client, SHORT_PREFIX).await?, trigger.as_trigger())
                     .await
@@ -147,9 +150,8 @@ impl Run {
     }
 }
 
-async fn status(globals: &Globals, trigger: &TriggerId) -> CommandResult {
-    let report = globals.client().run(trigger).await?;
-    let mut object = show::json(&RunSummary::new(trigger, &report, report.owner.as_deref()));
+fn print_status(globals: &Globals, trigger: &TriggerId, report: &Report) -> CommandResult {
+    let mut object = show::json(&RunSummary::new(trigger, report, report.owner.as_deref()));
     if globals.json() {
         show::json_line(&object)?;
         return Ok(OK);
@@ -158,8 +160,8 @@ async fn status(globals: &Globals, trigger: &TriggerId) -> CommandResult {
         (object["attempt"], object["node"]) = (last.number.into(), last.owner.node.as_str().into());
     }
     object["labels"] = pairs(&report.options().labels).into();
-    Headline::of(&report).print()?;
+    Headline::of(report).print()?;
     print_fields(&object, &FIELDS)?;
-    Cause::of_report(&report).map(|cause| cause.print("failure")).transpose()?;
+    Cause::of_report(report).map(|cause| cause.print("failure")).transpose()?;
     Ok(OK)
 }

@@ -15,8 +15,8 @@ use records::{
 };
 
 use super::{
+    print_status,
     progress::{Events, RunProgress},
-    status,
 };
 use crate::commands::jobs::{
     logs,
@@ -32,8 +32,8 @@ pub(crate) async fn wait(
 ) -> CommandResult {
     let id = globals.client().job_id(trigger).await?;
     let (code, report) = job_end(globals, trigger, &id, timeout, events).await?;
-    globals.client().await_completion(trigger).await?;
-    status(globals, trigger).await?;
+    let report = globals.client().await_completion(trigger, report).await?;
+    print_status(globals, trigger, &report)?;
     if code == JOB_FAILED {
         // The JSON has no cause for a job that failed after it was created.
         if globals.json() {
