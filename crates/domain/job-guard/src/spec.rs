@@ -396,6 +396,11 @@ impl AttemptDir {
         self.read(EXIT)
     }
 
+    /// True once the guard has written the exit record, which it does after the last output.
+    pub fn has_ended(&self) -> bool {
+        self.path.join(EXIT).exists()
+    }
+
     /// Like [`Self::read_exit`], with what the attempt has used.
     pub fn read_end(&self) -> Result<Option<(ExitRecord, Usage)>, String> {
         Ok(self.read(EXIT)?.map(|ExitFile { exit, usage }| (exit, usage)))

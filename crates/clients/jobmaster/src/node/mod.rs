@@ -61,6 +61,7 @@ use crate::node::port::NodePort;
 use crate::node::registrar::{LeaseTiming, Registrar};
 use crate::node_error::NodeError;
 use crate::state::NodeState;
+use crate::state::dir_changes::DirChanges;
 use crate::state::kept::KeptAttempts;
 use crate::state::metrics::{NodeMetrics, OutageGauges};
 use crate::state::self_tests::SelfTests;
@@ -163,6 +164,7 @@ impl Node {
             session,
             jobs_dir: work_dir.jobs(),
             job_dirs: Arc::default(),
+            dir_changes: DirChanges::start(&shutdown),
             work_dir_id: work_dir.id.clone(),
             kept: KeptAttempts::default(),
             standbys: Default::default(),

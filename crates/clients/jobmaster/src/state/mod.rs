@@ -1,5 +1,6 @@
 //! Holds the state that a node's API handlers and JobMasters share.
 
+pub(crate) mod dir_changes;
 pub(crate) mod job_dirs;
 pub(crate) mod kept;
 pub(crate) mod metrics;
@@ -27,6 +28,7 @@ use crate::engine::argument_file::ArgumentFileSupport;
 use crate::engine::flink::Flink;
 use crate::engine::flink::application::ApplicationSupport;
 use crate::mounts::Mounts;
+use crate::state::dir_changes::DirChanges;
 use crate::state::job_dirs::JobDirLocks;
 use crate::state::kept::KeptAttempts;
 use crate::state::metrics::NodeMetrics;
@@ -74,6 +76,8 @@ pub(crate) struct NodeState {
     /// The directory that holds the attempts of all jobs.
     pub jobs_dir: PathBuf,
     pub(crate) job_dirs: Arc<JobDirLocks>,
+    /// Wakes the requests that wait for the output of an attempt.
+    pub(crate) dir_changes: DirChanges,
     /// The work directory's random id.
     pub work_dir_id: String,
     /// Attempts that keep running while the node is not registered.

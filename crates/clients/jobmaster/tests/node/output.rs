@@ -7,7 +7,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use client_runtime::node_api::prefer_wait;
 use job_guard::logs::{self, LogWriter};
+use package_files::peer;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use records::history::{output_scope, stored_output};
@@ -169,6 +171,22 @@ fn output_of_an_earlier_release_is_readable_until_a_new_job_replaces_it() {
     assert_eq!(read_from(99), Read { offset: 24, text: String::new(), stream_end: 24 });
     LogWriter::open(dir.path(), "stdout", 4000).write(b"new\n");
     assert_eq!(read_from(0), Read { offset: 0, text: "new\n".into(), stream_end: 4 });
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_request_waits_for_an_attempt_and_its_first_output() {
+    let cluster = Cluster::new().await;
+    let node = cluster.node("a").await;
+    let job = records::JobId::from_random(1);
+    let request = peer::client().get(node.url(&format!("/jobs/{job}/attempts/1/stdout")));
+    let response = tokio::spawn(request.headers(prefer_wait(Duration::from_secs(30))).send());
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    let dir = node.first_attempt(&job);
+    dir.create().unwrap();
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    LogWriter::open(dir.path(), "stdout", 4000).write(b"first\n");
+    assert_eq!(response.await.unwrap().unwrap().text().await.unwrap(), "first\n");
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

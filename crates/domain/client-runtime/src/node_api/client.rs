@@ -21,7 +21,7 @@ use thiserror::Error;
 use tokio::sync::watch;
 use tokio_util::io::ReaderStream;
 
-use super::{LOG_OFFSET, LOG_SIZE, actor_query};
+use super::{LOG_OFFSET, LOG_SIZE, actor_query, preferred_wait};
 use crate::body::{SpooledFile, declared_length};
 
 /// How long connecting to a node may take.
@@ -311,11 +311,12 @@ impl NodeClient {
         headers: HeaderMap,
     ) -> Result<axum::response::Response, NodeError> {
         dns::prefetch([address]).await;
+        let limit = NODE_RESPONSE_TIMEOUT + preferred_wait(&headers);
         let sent = self.http.get(self.transport.url(address, path_and_query)).headers(headers).send();
-        let response = match tokio::time::timeout(NODE_RESPONSE_TIMEOUT, sent).await {
+        let response = match tokio::time::timeout(limit, sent).await {
             Ok(sent) => sent.map_err(|error| self.with_caller(classify(address, &error)))?,
             Err(_) => {
-                let why = format!("no response within {NODE_RESPONSE_TIMEOUT:?}");
+                let why = format!("no response within {limit:?}");
                 return Err(NodeError::Lost { address: address.to_owned(), why });
             }
         };

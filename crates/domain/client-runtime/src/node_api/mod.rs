@@ -4,6 +4,7 @@ mod actor;
 mod class;
 mod client;
 pub mod error;
+mod prefer;
 #[allow(missing_docs, reason = "only our own crates use these items")]
 mod samples;
 mod sources;
@@ -16,6 +17,7 @@ pub use self::client::{
     CREATE_DEADLINE, CreateQuery, ForwardError, NODE_CONNECT_TIMEOUT, NODE_RESPONSE_TIMEOUT, NodeClient,
     NodeError, NodeResponse,
 };
+pub use self::prefer::{prefer_wait, preferred_wait};
 pub use self::sources::sources;
 pub use self::state::{
     EarlierFiles, EarlierQuery, NewestSnapshot, OccupancyQuery, StartProblem, StartQuery, StartReport,

@@ -54,7 +54,8 @@ pub fn read(dir: &Path, name: &str, offset: i64, limit: usize) -> io::Result<Log
     let wanted = u64::try_from(offset).unwrap_or_else(|_| end.saturating_sub(offset.unsigned_abs()));
     let mut rest = segments.into_iter().filter(|(range, _)| range.end > wanted).peekable();
     let offset = rest.peek().map_or(end, |(range, _)| range.start.max(wanted));
-    let mut bytes = Vec::new();
+    // A buffer that grows would copy megabytes several times.
+    let mut bytes = Vec::with_capacity(end.saturating_sub(offset).min(limit as u64) as usize);
     for (range, mut file) in rest {
         let at = offset + bytes.len() as u64;
         // A chunk stops before a gap.

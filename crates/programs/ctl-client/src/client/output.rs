@@ -1,15 +1,26 @@
 //! Reads the stdout or stderr of one attempt in chunks.
 
-use std::io::{self, Write};
+use std::{
+    io::{self, Write},
+    time::Duration,
+};
 
 use records::JobId;
-use reqwest::{Method, Response};
+use reqwest::{Method, RequestBuilder, Response};
+use tokio::time::{Instant, sleep_until};
 
 use super::Client;
-use crate::exit::Failure;
+use crate::exit::{Failure, NOT_FOUND, UNAVAILABLE};
 
 /// Maximum size of one request's output. Each request has the whole `--command-timeout`.
 const CHUNK_BYTES: u64 = 4 << 20;
+/// How long one request waits for new output.
+const LONG_POLL: Duration = Duration::from_secs(10);
+/// The minimum interval between the requests for a stream that keeps growing, so that each brings many lines.
+const BUSY_INTERVAL: Duration = Duration::from_millis(100);
+/// The minimum interval between requests that bring nothing. A server does not wait if the attempt has ended or its node is
+/// down, and neither does one of 0.6.0.
+const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 /// Size of a [`Tail`]. The store keeps as much of a failed attempt.
 const TAIL_BYTES: u64 = 4096;
 /// Response header with the current length of the stream.
@@ -76,6 +87,25 @@ impl Stream {
 
     /// Prints the output from `at` to the stream's length at the first request. Later output may wait for the next call.
     pub async fn print_available(&mut self, client: Client<'_>) -> Result<(), Failure> {
+        self.print_within(client, Duration::ZERO).await
+    }
+
+    /// Prints output as it appears, until the future is dropped, which loses and repeats nothing. Returns a failure that a
+    /// retry cannot fix. It retries while the attempt has no output or its node is down: the job's record shows the end.
+    pub async fn follow(&mut self, client: Client<'_>) -> Failure {
+        loop {
+            let (started, before) = (Instant::now(), self.at);
+            if let Err(failure) = self.print_within(client, LONG_POLL).await
+                && !matches!(failure.code, NOT_FOUND | UNAVAILABLE)
+            {
+                return failure;
+            }
+            sleep_until(started + if self.at > before { BUSY_INTERVAL } else { RETRY_INTERVAL }).await;
+        }
+    }
+
+    /// Like [`Self::print_available`], but the first request waits up to `wait` for output.
+    async fn print_within(&mut self, client: Client<'_>, wait: Duration) -> Result<(), Failure> {
         let (dispatchers, mut end) = (client.dispatchers().await?, None);
         loop {
             let path = path(&self.job, &self.attempt, self.source);
@@ -83,7 +113,13 @@ impl Stream {
                 Some(since_ms) => format!("{path}?since={since_ms}&limit={CHUNK_BYTES}"),
                 None => format!("{path}?offset={}&limit={CHUNK_BYTES}", self.at),
             };
-            let mut response = dispatchers.simple(Method::GET, &path, client.timeout()).await?;
+            let wait = if end.is_none() { wait } else { Duration::ZERO };
+            let waiting = async |request: RequestBuilder| {
+                Ok(request
+                    .header("prefer", format!("wait={}", wait.as_secs()))
+                    .timeout(wait + client.timeout()))
+            };
+            let mut response = dispatchers.call(Method::GET, &path, true, waiting).await?;
             self.at = number(&response, LOG_SINCE_OFFSET).unwrap_or(self.at);
             // A stream is shorter than `at` after a full disk has cost it an incomplete line. The chunk is empty then.
             let begins = number(&response, LOG_OFFSET).unwrap_or(0).max(self.at);

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
+use client_runtime::node_api::preferred_wait;
 use flink_api::RestError;
 use records::listing::parse_time;
 use rest_types::ErrorResponse;
@@ -25,7 +26,8 @@ use crate::state::AppState;
         ("stream" = String, Path, description = "`stdout` or `stderr`"),
         ("offset" = Option<i64>, Query, description = "The offset of the first byte. A negative offset counts from the end"),
         ("since" = Option<String>, Query, description = "In place of `offset`: start with the lines that were written at or after this time, by the node's clock. RFC 3339, milliseconds since the Unix epoch, or an age such as `10m`. The response may start earlier: by 1 s within the last hour, 1 min within a day, 1 h within 60 days, and otherwise a day"),
-        ("limit" = Option<u64>, Query, description = "The maximum number of bytes, capped at 4 MiB. Continue at `x-log-offset` plus the number of bytes received")),
+        ("limit" = Option<u64>, Query, description = "The maximum number of bytes, capped at 4 MiB. Continue at `x-log-offset` plus the number of bytes received"),
+        ("Prefer" = Option<String>, Header, description = "`wait=SECONDS` delays the response until there is output from `offset` or `since`, or the attempt has ended. The maximum is 30 seconds")),
     responses((status = 200, description = "The output, as the job wrote it", content_type = "text/plain", body = String, headers(
             ("x-log-offset" = u64, description = "The offset at which the response starts. It is higher than requested if that part was dropped"),
             ("x-log-since-offset" = u64, description = "With `since`: the offset that it has selected. `x-log-offset` is higher if that part was dropped"),
@@ -43,14 +45,17 @@ pub(crate) async fn output(
     let query = parameters_of(&request, &["offset", "limit", "since"])?;
     let offset = number_of::<i64>(&query, "offset", "a number of bytes; a negative one counts from the end")?;
     let limit = number_of::<u64>(&query, "limit", "a number of bytes")?;
-    match (query.non_empty("since"), offset) {
-        (Some(_), Some(_)) => {
-            Err(bad_request("since and offset exclude each other; pass one of them").into())
-        }
-        (Some(since), None) => {
-            services::output::read_since(&app, &id, &attempt, &stream, time_of(since)?, limit).await
-        }
-        (None, _) => services::output::read(&app, &id, &attempt, &stream, offset.unwrap_or(0), limit).await,
+    if query.non_empty("since").is_some() && offset.is_some() {
+        return Err(bad_request("since and offset exclude each other; pass one of them").into());
+    }
+    let (offset, since_ms) = (offset.unwrap_or(0), query.non_empty("since").map(time_of).transpose()?);
+    let wait = preferred_wait(request.headers());
+    if !wait.is_zero() {
+        services::output::until_readable(&app, &id, &attempt, &stream, (offset, since_ms), wait).await?;
+    }
+    match since_ms {
+        Some(since_ms) => services::output::read_since(&app, &id, &attempt, &stream, since_ms, limit).await,
+        None => services::output::read(&app, &id, &attempt, &stream, offset, limit).await,
     }
 }
 

@@ -4,8 +4,10 @@
 pub(crate) mod stream;
 mod tail;
 
+use std::time::Duration;
+
 use axum::response::Response;
-use client_runtime::node_api::LOG_OFFSET;
+use client_runtime::node_api::{LOG_OFFSET, prefer_wait};
 use flink_api::RestError;
 use http::StatusCode;
 use records::history::{output_scope, stored_output};
@@ -61,6 +63,31 @@ pub(crate) async fn read_since(
     let mut response = from_node(app, &address, &path, offset.try_into().unwrap_or(i64::MAX), limit).await?;
     response.headers_mut().insert(LOG_SINCE_OFFSET, offset.into());
     Ok(response)
+}
+
+/// Waits up to `wait` until the stream has output from `offset`, or else from `since_ms`, or its attempt has ended. It
+/// reads nothing: the read that follows finds the job's current rights, and reports a node that has failed.
+pub(crate) async fn until_readable(
+    app: &AppState,
+    id: &JobId,
+    attempt: &str,
+    stream: &str,
+    (offset, since_ms): (i64, Option<u64>),
+    wait: Duration,
+) -> Result<(), ApiError> {
+    let (view, attempt, path) = locate(app, id, attempt, stream).await?;
+    let is_current = view.get(&JobKey::new(id))?.is_some_and(|job| {
+        !job.state.is_terminal() && job.attempts.last().is_some_and(|last| last.number == attempt.number)
+    });
+    if is_current && let Ok(address) = address_of(&view, &attempt.owner, "output") {
+        let path = match since_ms {
+            Some(since_ms) => format!("{path}?since={since_ms}"),
+            None => format!("{path}?offset={offset}&limit=0"),
+        };
+        let _ =
+            app.ending.run_until_cancelled(app.nodes.pass_get_with(&address, &path, prefer_wait(wait))).await;
+    }
+    Ok(())
 }
 
 /// Returns a view with the nodes, the attempt, and the path of its stream on its node.

@@ -1,6 +1,6 @@
 //! Follows a job's output from attempt to attempt.
 
-use std::{ops::ControlFlow, pin::pin, time::Duration};
+use std::ops::ControlFlow;
 
 use ctl_client::{
     cli::Globals,
@@ -8,17 +8,15 @@ use ctl_client::{
         find_job,
         output::{Source, Stream},
     },
-    exit::{Failure, NOT_FOUND, PIPE_CLOSED, UNAVAILABLE},
+    exit::{Failure, PIPE_CLOSED},
     show,
 };
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use records::{
     JobId, Scope,
     keys::JobKey,
     record::{Attempt, Job},
 };
-
-/// Interval between polls for new output. There is no notification when a job writes.
-const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// What to follow.
 #[derive(Debug, Clone, Copy)]
@@ -30,6 +28,13 @@ pub(crate) enum Follow {
     Both,
 }
 
+impl Follow {
+    /// True if no more output of this job is to be followed.
+    fn has_ended(self, job: &Job) -> bool {
+        job.state.is_terminal() || (matches!(self, Self::Both) && job.main_failure().is_some())
+    }
+}
+
 /// Prints output as it appears, until no more will come.
 pub(crate) async fn follow(globals: &Globals, id: &JobId, what: Follow) -> Result<(), Failure> {
     let (scope, changes) = (Scope::default().and_key(&JobKey::new(id)), globals.client().changes()?);
@@ -37,19 +42,23 @@ pub(crate) async fn follow(globals: &Globals, id: &JobId, what: Follow) -> Resul
     let mut follower = Follower { globals, id, what, attempt: None, streams: Vec::new() };
     loop {
         let job = find_job(&view, id)?;
-        let has_ended =
-            job.state.is_terminal() || (matches!(what, Follow::Both) && job.main_failure().is_some());
-        let mut changed = pin!(changes.after(&scope, view.revision()));
-        loop {
-            if follower.print_available(&job, has_ended).await?.is_break() {
-                return Ok(());
-            }
-            tokio::select! {
-                () = &mut changed => break,
-                () = tokio::time::sleep(POLL_INTERVAL), if follower.attempt.is_some() => {}
-            }
+        if follower.advance(&job, what.has_ended(&job)).await?.is_break() {
+            return Ok(());
         }
-        view = globals.client().load_with_retry(&scope).await?;
+        // Other changes leave the streams' requests in flight, and with them their connections.
+        let stage =
+            |job: &Job| (job.attempt, job.attempts.last().map(|last| last.number), what.has_ended(job));
+        let next_stage = async {
+            while stage(&find_job(&view, id)?) == stage(&job) {
+                changes.after(&scope, view.revision()).await;
+                view = globals.client().load_with_retry(&scope).await?;
+            }
+            Ok::<(), Failure>(())
+        };
+        tokio::select! {
+            reached = next_stage => reached?,
+            failure = follower.stream() => return Err(failure),
+        }
     }
 }
 
@@ -57,7 +66,7 @@ pub(crate) async fn follow(globals: &Globals, id: &JobId, what: Follow) -> Resul
 pub(crate) async fn print_once(globals: &Globals, id: &JobId, what: Follow) -> Result<(), Failure> {
     let view = globals.client().load(Scope::default().and_key(&JobKey::new(id))).await?;
     let mut follower = Follower { globals, id, what, attempt: None, streams: Vec::new() };
-    let _ = follower.print_available(&find_job(&view, id)?, true).await?;
+    let _ = follower.advance(&find_job(&view, id)?, true).await?;
     follower.attempt.map(drop).ok_or_else(|| Failure::not_found(format!("job {id} has no such attempt yet")))
 }
 
@@ -71,8 +80,8 @@ struct Follower<'a> {
 }
 
 impl Follower<'_> {
-    /// Prints the available output. Breaks when no more will come.
-    async fn print_available(&mut self, job: &Job, has_ended: bool) -> Result<ControlFlow<()>, Failure> {
+    /// Prints the rest of each attempt that is over, and opens the one after it. Breaks when no more output will come.
+    async fn advance(&mut self, job: &Job, has_ended: bool) -> Result<ControlFlow<()>, Failure> {
         loop {
             let Some(number) = self.attempt else {
                 match self.first(job)? {
@@ -82,15 +91,11 @@ impl Follower<'_> {
                 }
                 continue;
             };
-            let read = self.read().await;
             let newer = job.attempts.iter().find(|attempt| attempt.number > number);
             if newer.is_none() && !has_ended {
-                // The attempt may have no output yet, or its node may be failing. The job's record will show which.
-                return match read {
-                    Err(failure) if !matches!(failure.code, NOT_FOUND | UNAVAILABLE) => Err(failure),
-                    _ => Ok(ControlFlow::Continue(())),
-                };
+                return Ok(ControlFlow::Continue(()));
             }
+            let read = self.read().await;
             let Some(newer) = newer.filter(|_| !matches!(self.what, Follow::One { attempt: Some(_), .. }))
             else {
                 read?;
@@ -111,6 +116,17 @@ impl Follower<'_> {
             }
             eprintln!("metactl: attempt {} is on node {}", newer.number, show::plain(&newer.owner.node));
             self.open(newer);
+        }
+    }
+
+    /// Prints the current attempt's output as it appears, until that fails. Without an attempt, it never returns.
+    async fn stream(&mut self) -> Failure {
+        let client = self.globals.client();
+        let mut streams =
+            FuturesUnordered::from_iter(self.streams.iter_mut().map(|stream| stream.follow(client)));
+        match streams.next().await {
+            Some(failure) => failure,
+            None => std::future::pending().await,
         }
     }
 
