@@ -157,11 +157,11 @@ impl LiveExport {
         Self { records, totals }
     }
 
-    /// Returns the totals and a view for display, in which finished jobs and runs appear absent. `extra` is the scope
-    /// that the export was requested for.
-    pub fn into_parts(self, extra: Scope) -> (View, Totals) {
+    /// Returns a view for display, in which finished jobs and runs appear absent. `extra` is the scope that the export was
+    /// requested for.
+    pub fn into_view(self, extra: Scope) -> View {
         let scope = live::scope(extra).and_all::<JobKey>().and_all::<RunKey>();
-        (self.records.into_view(&scope), self.totals)
+        self.records.into_view(&scope)
     }
 }
 

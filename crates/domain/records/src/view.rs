@@ -227,10 +227,12 @@ impl Scope {
 
     /// Selects every package, copy, use, pin and name, and the nodes.
     pub fn packages() -> Self {
-        let mut scope = Self::nodes();
-        let prefixes = [PackageKey::PREFIX, CopyKey::PREFIX, UseKey::PREFIX, PinKey::PREFIX, NameKey::PREFIX];
-        scope.ranges.extend(prefixes.iter().map(|prefix| KeyRange::prefix(*prefix)));
-        scope
+        Self::packages_without_pins().and_all::<PinKey>()
+    }
+
+    /// Selects [`Self::packages`] without the pins, of which each waiting job has at least one.
+    pub fn packages_without_pins() -> Self {
+        Self::nodes().and_all::<PackageKey>().and_all::<CopyKey>().and_all::<UseKey>().and_all::<NameKey>()
     }
 
     /// Selects the part of [`Self::packages`] that concerns the versions of one name.

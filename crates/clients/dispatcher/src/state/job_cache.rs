@@ -1,12 +1,13 @@
 //! Holds the parsed records of all live jobs, which responses, the scheduler and other reconcilers share. Of ten thousand
 //! jobs, few change between two views.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use kv_client::Stored;
 use records::jobs::{JobView, NodeLoad, NodeSlots, count_load, count_slots, jobs_among};
-use records::keys::JobKey;
+use records::keys::{JobKey, JobOwnerKey};
+use records::listing::{IndexedWork, LiveIndex};
 use records::record::{Job, NodeRef};
 use records::{JobId, Parsed, Rejection, View, quotas};
 use tokio::sync::{OwnedRwLockReadGuard, RwLock};
@@ -19,7 +20,14 @@ pub(crate) struct JobSnapshot {
     /// The user of each job that has not started, and the number of such jobs of each user.
     waiting: HashMap<JobId, String>,
     waiting_by_user: HashMap<String, u64>,
+    /// The jobs that are placed on a node.
+    placed: BTreeSet<JobId>,
+    /// The index of lists. It follows the views that lists pass, so it costs nothing while there are none.
+    index: parking_lot::Mutex<LiveIndex>,
 }
+
+/// Parsed jobs by their ids.
+type Jobs = BTreeMap<JobId, Arc<Stored<Job>>>;
 
 /// The other processes of an application are no runs, and a standby may wait for as long as the cluster is full.
 fn is_waiting_run(job: &Job) -> bool {
@@ -34,7 +42,13 @@ impl JobSnapshot {
             {
                 *count -= 1;
             }
-            if let Some(job) = self.jobs.get(&key).filter(|job| is_waiting_run(job)) {
+            let job = self.jobs.get(&key);
+            if job.is_some_and(|job| job.placed.is_some()) {
+                self.placed.insert(key.job.clone());
+            } else {
+                self.placed.remove(&key.job);
+            }
+            if let Some(job) = job.filter(|job| is_waiting_run(job)) {
                 let user = quotas::user_of(job).to_owned();
                 *self.waiting_by_user.entry(user.clone()).or_default() += 1;
                 self.waiting.insert(key.job, user);
@@ -48,9 +62,22 @@ impl JobSnapshot {
         self.waiting_by_user.get(user).copied().unwrap_or(0)
     }
 
+    /// Returns the jobs that a node owns or that are placed on one, without visiting those that wait for a node.
+    pub(crate) fn hosted(&self) -> Result<Jobs, Rejection> {
+        let mut ids = self.placed.clone();
+        ids.extend(self.view.keys::<JobOwnerKey>()?.into_iter().map(|key| key.job));
+        let with_record = |id: JobId| self.jobs.get(&JobKey::new(&id)).map(|job| (id, job.clone()));
+        Ok(ids.into_iter().filter_map(with_record).collect())
+    }
+
+    /// Indexes a view of the watch cache for lists. This snapshot's own view may lack the runs.
+    pub(crate) fn indexed(&self, view: &View) -> IndexedWork {
+        self.index.lock().at(view, &self.jobs)
+    }
+
     /// Counts the capacity and the load of every live node.
     pub(crate) fn load(&self) -> Result<BTreeMap<NodeRef, NodeLoad>, Rejection> {
-        count_load(&self.view, self.iter().map(|(id, job)| (id, &job.value)))
+        count_load(&self.view, self.hosted()?.iter().map(|(id, job)| (id, &job.value)))
     }
 
     /// Returns the view that the jobs were parsed from. It also has the nodes, owners and cancel requests.
@@ -74,7 +101,7 @@ impl JobSnapshot {
 
     /// Counts the slots of every live node.
     pub(crate) fn slots(&self) -> Result<BTreeMap<NodeRef, NodeSlots>, Rejection> {
-        count_slots(&self.view, self.iter().map(|(id, job)| (id, &job.value)))
+        count_slots(&self.view, self.hosted()?.iter().map(|(id, job)| (id, &job.value)))
     }
 }
 

@@ -80,7 +80,11 @@ impl AppState {
     pub(crate) async fn list_page(&self, query: &Query, freshness: Freshness) -> Result<Page, ApiError> {
         query.check()?;
         // A stale read of the indexes could be older than the cache, and a job that has just ended would be in neither.
-        let live = if freshness == Freshness::Linearizable { self.cached(freshness).await? } else { None };
+        let view = if freshness == Freshness::Linearizable { self.cached(freshness).await? } else { None };
+        let live = match view {
+            Some(view) => Some(self.last_jobs.at(view.clone()).await.indexed(&view)),
+            None => None,
+        };
         page_with_live(&StoreReader::new(self, freshness), query, live.as_ref()).await
     }
 

@@ -119,9 +119,9 @@ pub struct ClusterHealth {
     pub reasons: Vec<Reason>,
 }
 
-/// Selects the records that [`assess`] reads. It includes no job and no run.
+/// Selects the records that [`assess`] reads. It does not grow with the number of waiting runs.
 pub fn scope() -> Scope {
-    Scope::packages().and_all::<NodeSeenKey>().and_all::<FrozenKey>()
+    Scope::packages_without_pins().and_all::<NodeSeenKey>().and_all::<FrozenKey>()
 }
 
 /// Judges a cluster. `view` is the result of a linearizable read of [`scope`], or `None` if the store did not serve it.

@@ -13,7 +13,7 @@ use crate::frozen::reject_if_frozen;
 use crate::keys::NodeKey;
 use crate::nodes;
 use crate::nodes::failing::FailingReconcilers;
-use crate::packages::packages;
+use crate::packages::packages_without_pins;
 use crate::record::Role;
 use crate::rejection::Rejection;
 use crate::time::rfc3339;
@@ -125,16 +125,17 @@ pub(super) fn of_packages(view: &View) -> Result<Vec<Reason>, Rejection> {
     if reject_if_frozen(view).is_err() {
         return Ok(Vec::new());
     }
-    let lost = packages(view)?.into_iter().filter(|package| package.status == "LOST").map(|package| {
-        let offline = package.nodes.iter().filter(|copy| !copy.alive && copy.status == "PRESENT");
-        let remedy = match offline.map(|copy| copy.node.as_str()).next() {
-            Some(node) => format!("start a node that has one, such as {node}"),
-            None => "restore it with metactl icp create or import".to_owned(),
-        };
-        let package_id = format!("{}:{}", package.name, package.version);
-        let text = format!("package {package_id} is LOST: no live node has an intact copy; {remedy}");
-        (package_id, text)
-    });
+    let lost =
+        packages_without_pins(view)?.into_iter().filter(|package| package.status == "LOST").map(|package| {
+            let offline = package.nodes.iter().filter(|copy| !copy.alive && copy.status == "PRESENT");
+            let remedy = match offline.map(|copy| copy.node.as_str()).next() {
+                Some(node) => format!("start a node that has one, such as {node}"),
+                None => "restore it with metactl icp create or import".to_owned(),
+            };
+            let package_id = format!("{}:{}", package.name, package.version);
+            let text = format!("package {package_id} is LOST: no live node has an intact copy; {remedy}");
+            (package_id, text)
+        });
     Ok(bounded(ReasonKind::PackageLost, lost, "packages are LOST: see metactl icp list"))
 }
 

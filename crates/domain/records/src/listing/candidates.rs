@@ -11,6 +11,7 @@ use bytes::Bytes;
 use kv_client::{Stored, TypedKey as _};
 use kv_types::{KeyRange, KeyValue, RangeRequest, Revision, SortOrder};
 
+use super::live_index::{Group, IndexedWork, Selected};
 use super::query::{Kind, Query};
 use super::record_set::{JobHead, KEYS_PER_READ, RunHead, get, head, key_of};
 use crate::index::{Facet, NewestFirst};
@@ -18,7 +19,6 @@ use crate::keys::{JobIndexKey, JobKey, JobLiveKey, RunIndexKey, RunKey, RunLiveK
 use crate::names::TriggerId;
 use crate::reader::{RECORDS_PER_READ, Reader, Scan, keys_of, read, scan};
 use crate::record::{Job, JobState};
-use crate::view::View;
 
 /// The most index entries in one read. It covers a page of 100 rows.
 const ENTRIES_PER_READ: usize = 256;
@@ -45,6 +45,8 @@ pub(super) struct Candidates<'a> {
     by_time: BTreeMap<u64, BTreeSet<Bytes>>,
     /// The number of keys that were added to `by_time` and not dropped.
     count: usize,
+    /// The indexed live work that is not in `by_time` yet.
+    live: Selected,
     /// The index entries that are not read yet.
     index: Option<Scan>,
     /// No unread index entry has this time or a later one.
@@ -64,6 +66,7 @@ impl<'a> Candidates<'a> {
             window: query.filter.since_ms.unwrap_or(0)..end.min(query.filter.until_ms.unwrap_or(u64::MAX)),
             by_time: BTreeMap::new(),
             count: 0,
+            live: Selected::default(),
             index: None,
             known_from: 0,
             is_truncated: false,
@@ -76,11 +79,11 @@ impl<'a> Candidates<'a> {
     pub(crate) async fn from_indexes<R: Reader>(
         reader: &R,
         query: &'a Query,
-        live: Option<&View>,
+        live: Option<&IndexedWork>,
     ) -> Result<Self, R::Error> {
         let mut found = Self::new(query);
         match live {
-            Some(live) => found.offer_cached(live),
+            Some(live) => found.select_live(live),
             None => found.offer_live(reader).await?,
         }
         // Jobs outlive their runs, so most job entries are older than every run.
@@ -152,21 +155,23 @@ impl<'a> Candidates<'a> {
         Ok(())
     }
 
-    /// Like [`Self::offer_live`], from a view of live work.
-    fn offer_cached(&mut self, live: &View) {
-        let held = |prefix: &'static str| live.snapshot().scan(prefix.as_bytes());
-        let mut runs = LiveRuns::new();
+    /// Like [`Self::offer_live`], from indexed live work. That has the job of each run in progress, even if it has ended, so
+    /// the jobs lead to every run that meets a condition on its job.
+    fn select_live(&mut self, live: &IndexedWork) {
+        let mut groups: Vec<Group> = self.query.filter.facets().into_iter().map(Group::Jobs).collect();
+        if groups.is_empty() && self.query.kind == Kind::Jobs {
+            groups.push(Group::Jobs(Facet::All));
+        }
+        if !groups.is_empty() {
+            self.unreadable.extend(live.unreadable(JobKey::PREFIX).take(MAX_UNREADABLE).cloned());
+        }
         if self.wants_live_runs() {
-            runs.extend(
-                held(RunKey::PREFIX)
-                    .filter_map(|kv| Some((key_of::<RunKey>(kv)?.trigger, kv.create_revision))),
-            );
+            self.unreadable.extend(live.unreadable(RunKey::PREFIX).take(MAX_UNREADABLE).cloned());
+            if groups.is_empty() {
+                groups.push(Group::Runs);
+            }
         }
-        if self.is_found_by_jobs() {
-            held(JobKey::PREFIX).for_each(|kv| self.offer_job(kv, &mut runs));
-        }
-        let record = |trigger| live.snapshot().get(RunKey::new(trigger).encode().as_bytes());
-        runs.keys().filter_map(record).for_each(|kv| self.offer(kv));
+        self.live = live.select(&groups, self.window.clone());
     }
 
     fn wants_live_runs(&self) -> bool {
@@ -175,18 +180,28 @@ impl<'a> Candidates<'a> {
 
     /// Offers a job, which stands in for the run that was created with it.
     fn offer_job(&mut self, kv: &Arc<KeyValue>, runs: &mut LiveRuns) {
-        self.offer(kv);
-        if !runs.is_empty()
-            && let Some(job) = head::<JobHead>(kv)
+        let job = head::<JobHead>(kv);
+        if let Some(job) = &job
             && runs.get(&job.trigger) == Some(&kv.create_revision)
         {
             runs.remove(&job.trigger);
         }
+        self.note(kv, job.and_then(|job| self.assess_job(kv, &job)));
     }
 
     /// Adds the record of a run or a job, unless the record alone rules it out.
     fn offer(&mut self, kv: &Arc<KeyValue>) {
-        match self.assess(kv) {
+        let assessed = if kv.key.starts_with(RunKey::PREFIX.as_bytes()) {
+            head::<RunHead>(kv).map(|run| (run.accepted_at_ms, self.query.filter.allows_phase(run.phase)))
+        } else {
+            head::<JobHead>(kv).and_then(|job| self.assess_job(kv, &job))
+        };
+        self.note(kv, assessed);
+    }
+
+    /// `assessed` has the record's admission time and whether it may meet the filter. It is `None` if that is unreadable.
+    fn note(&mut self, kv: &Arc<KeyValue>, assessed: Option<(u64, bool)>) {
+        match assessed {
             // The key is copied, because it shares its buffer with the whole response.
             Some((at_ms, true)) => self.add(at_ms, Bytes::copy_from_slice(&kv.key)),
             None if self.unreadable.len() < MAX_UNREADABLE => self.unreadable.push(kv.clone()),
@@ -194,17 +209,13 @@ impl<'a> Candidates<'a> {
         }
     }
 
-    /// Returns a record's admission time and whether it may meet the filter, or `None` if it is unreadable.
-    fn assess(&self, kv: &KeyValue) -> Option<(u64, bool)> {
+    /// Parses the whole record only if its head does not rule it out.
+    fn assess_job(&self, kv: &KeyValue, job: &JobHead) -> Option<(u64, bool)> {
         let filter = &self.query.filter;
-        if kv.key.starts_with(RunKey::PREFIX.as_bytes()) {
-            let run: RunHead = head(kv)?;
-            return Some((run.accepted_at_ms, filter.allows_phase(run.phase)));
-        }
-        let at_ms = head::<JobHead>(kv)?.admitted_at_ms;
-        let may_meet = self.window.contains(&at_ms)
+        let may_meet = self.window.contains(&job.admitted_at_ms)
+            && filter.labels.iter().all(|(name, value)| job.labels.get(name) == Some(value))
             && (!filter.concerns_job() || filter.may_allow(&Stored::<Job>::read(kv).ok()?.value));
-        Some((at_ms, may_meet))
+        Some((job.admitted_at_ms, may_meet))
     }
 
     fn add(&mut self, at_ms: u64, key: Bytes) {
@@ -249,7 +260,7 @@ impl<'a> Candidates<'a> {
 
     /// True if the list may continue after the batches that were taken.
     pub(crate) fn has_more(&self) -> bool {
-        self.is_truncated || self.index.is_some() || !self.by_time.is_empty()
+        self.is_truncated || self.index.is_some() || !self.live.is_done() || !self.by_time.is_empty()
     }
 
     /// Removes about `wanted` of the newest candidates. Returns `None` if none are left.
@@ -258,6 +269,10 @@ impl<'a> Candidates<'a> {
         reader: &R,
         wanted: usize,
     ) -> Result<Option<Batch>, R::Error> {
+        // These alone fill a batch, so the batch cannot pass the live work that remains.
+        for (at_ms, key) in self.live.take(wanted) {
+            self.add(at_ms, key);
+        }
         loop {
             if let Some(batch) = self.take_known(wanted) {
                 return Ok(Some(batch));
@@ -275,6 +290,22 @@ impl<'a> Candidates<'a> {
                 self.index = Some(index);
             }
         }
+    }
+
+    /// Removes all candidates and returns their keys, or returns `None` if there are more than `most`.
+    pub(crate) async fn take_all<R: Reader>(
+        &mut self,
+        reader: &R,
+        most: usize,
+    ) -> Result<Option<Vec<Bytes>>, R::Error> {
+        let mut keys = Vec::new();
+        while let Some(batch) = self.take(reader, most + 1).await? {
+            keys.extend(batch.keys);
+            if keys.len() > most {
+                return Ok(None);
+            }
+        }
+        Ok(Some(keys))
     }
 
     fn take_known(&mut self, wanted: usize) -> Option<Batch> {

@@ -1,5 +1,7 @@
 //! Defines the conditions of a list, and parses their values.
 
+use std::collections::BTreeSet;
+
 use crate::audience::Audience;
 use crate::index::{Facet, facets};
 use crate::jobs::JobView;
@@ -75,19 +77,26 @@ impl Filter {
         }
     }
 
-    /// Like [`Self::allows_job`], from the record alone. Any active job may have a cancel request or a lost node.
+    /// Like [`Self::allows_job`], from the record alone. Any active job may have a cancel request.
     pub(super) fn may_allow(&self, job: &Job) -> bool {
         if !self.concerns_job() {
             return true;
         }
-        let mut found = facets(job);
-        if !job.state.is_terminal() {
-            found.insert(Facet::state(JobState::Cancelling));
-            found.insert(Facet::state(JobState::Restarting));
-            found.extend(job.placed.iter().map(|placed| Facet::Node(placed.node.clone())));
-        }
+        let found = possible_facets(job, true);
         self.facets().iter().all(|facet| found.contains(facet))
     }
+}
+
+/// Returns the facets under which a job may be listed. For an active job, some depend on other records than its own.
+pub(super) fn possible_facets(job: &Job, is_cancelling: bool) -> BTreeSet<Facet> {
+    let mut found = facets(job);
+    if !job.state.is_terminal() {
+        found.extend(is_cancelling.then(|| Facet::state(JobState::Cancelling)));
+        // Its node may be lost.
+        found.extend((job.state == JobState::Running).then(|| Facet::state(JobState::Restarting)));
+        found.extend(job.placed.iter().map(|placed| Facet::Node(placed.node.clone())));
+    }
+    found
 }
 
 /// Parses the name of a job's state, in any letter case.

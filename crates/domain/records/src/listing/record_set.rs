@@ -25,6 +25,8 @@ pub(super) struct JobHead {
     pub admitted_at_ms: u64,
     pub trigger: TriggerId,
     pub state: JobState,
+    #[serde(default)]
+    pub labels: BTreeMap<String, String>,
 }
 
 /// The fields of a run's record that locate it.
@@ -57,21 +59,49 @@ pub(super) async fn get<R: Reader>(reader: &R, keys: &[Bytes]) -> Result<Vec<Arc
 
 /// The records that are loaded so far.
 #[derive(Debug, Default)]
-pub(super) struct RecordSet(BTreeMap<Bytes, Arc<KeyValue>>);
+pub(super) struct RecordSet<'a> {
+    records: BTreeMap<Bytes, Arc<KeyValue>>,
+    /// Live work, which saves reading the records that it has. It is dropped once the store returns a later record, so
+    /// that no row shows a run with an earlier state of its job.
+    live: Option<&'a View>,
+}
 
-impl RecordSet {
-    pub(crate) fn of(kvs: Vec<Arc<KeyValue>>) -> Self {
-        Self(kvs.into_iter().map(|kv| (kv.key.clone(), kv)).collect())
+impl<'a> RecordSet<'a> {
+    pub(crate) fn new(live: Option<&'a View>) -> Self {
+        Self { records: BTreeMap::new(), live }
     }
 
-    /// Reads keys, and replaces what was loaded for them before.
-    pub(crate) async fn fetch<R: Reader>(&mut self, reader: &R, keys: Vec<Bytes>) -> Result<(), R::Error> {
+    /// Adds records that were read from the store.
+    pub(crate) fn add(&mut self, kvs: Vec<Arc<KeyValue>>) {
+        self.live = self.live.filter(|live| kvs.iter().all(|kv| kv.mod_revision <= live.revision()));
+        self.records.extend(kvs.into_iter().map(|kv| (kv.key.clone(), kv)));
+    }
+
+    /// Adds a record from the live work. Returns false if that lacks it.
+    fn add_live(&mut self, key: &[u8]) -> bool {
+        let Some(kv) = self.live.and_then(|live| live.snapshot().get(key)) else { return false };
+        self.records.insert(kv.key.clone(), kv.clone());
+        true
+    }
+
+    /// Loads the records of runs or jobs.
+    pub(crate) async fn fetch<R: Reader>(
+        &mut self,
+        reader: &R,
+        mut keys: Vec<Bytes>,
+    ) -> Result<(), R::Error> {
+        keys.retain(|key| !self.add_live(key));
+        self.read(reader, keys).await
+    }
+
+    /// Reads keys from the store, and replaces what was loaded for them before.
+    async fn read<R: Reader>(&mut self, reader: &R, keys: Vec<Bytes>) -> Result<(), R::Error> {
         for keys in keys.chunks(KEYS_PER_READ) {
             let found = get(reader, keys).await?;
             for key in keys {
-                self.0.remove(key);
+                self.records.remove(key);
             }
-            self.0.extend(found.into_iter().map(|kv| (kv.key.clone(), kv)));
+            self.add(found);
         }
         Ok(())
     }
@@ -84,13 +114,24 @@ impl RecordSet {
             let jobs = self.missing(RunKey::PREFIX, |kv| Some(JobKey::new(&head::<RunHead>(kv)?.job)));
             self.fetch(reader, jobs).await?;
         }
-        let active = self.keys_of_active_jobs();
-        self.fetch(reader, active).await?;
-        Ok(partial_view(0, self.0.into_values()))
+        // A job's state is only meaningful at the revision of its owner and its cancel request.
+        let mut keys: Vec<Bytes> = Vec::new();
+        for key in self.active_jobs() {
+            let (job, owner, cancel) =
+                (key.encode(), JobOwnerKey::new(&key.job).encode(), JobCancelKey::new(&key.job).encode());
+            if self.add_live(job.as_bytes()) {
+                self.add_live(owner.as_bytes());
+                self.add_live(cancel.as_bytes());
+            } else {
+                keys.extend([job, owner, cancel].map(Bytes::from));
+            }
+        }
+        self.read(reader, keys).await?;
+        Ok(partial_view(0, self.records.into_values()))
     }
 
     fn under(&self, prefix: &'static str) -> impl Iterator<Item = &KeyValue> {
-        self.0.values().map(|kv| &**kv).filter(move |kv| kv.key.starts_with(prefix.as_bytes()))
+        self.records.values().map(|kv| &**kv).filter(move |kv| kv.key.starts_with(prefix.as_bytes()))
     }
 
     /// Returns the keys that the records under `prefix` refer to, and that are not loaded.
@@ -101,16 +142,11 @@ impl RecordSet {
     ) -> Vec<Bytes> {
         let keys: BTreeSet<Bytes> =
             self.under(prefix).filter_map(refers_to).map(|key| key.encode().into()).collect();
-        keys.into_iter().filter(|key| !self.0.contains_key(key)).collect()
+        keys.into_iter().filter(|key| !self.records.contains_key(key)).collect()
     }
 
-    /// Includes the job's own key: its state is only meaningful at the revision of its owner and its cancel request.
-    fn keys_of_active_jobs(&self) -> Vec<Bytes> {
+    fn active_jobs(&self) -> Vec<JobKey> {
         let is_active = |kv: &&KeyValue| head::<JobHead>(kv).is_some_and(|job| !job.state.is_terminal());
-        let active = self.under(JobKey::PREFIX).filter(is_active).filter_map(key_of::<JobKey>);
-        let keys = active.flat_map(|key| {
-            [key.encode(), JobOwnerKey::new(&key.job).encode(), JobCancelKey::new(&key.job).encode()]
-        });
-        keys.map(Bytes::from).collect()
+        self.under(JobKey::PREFIX).filter(is_active).filter_map(key_of::<JobKey>).collect()
     }
 }

@@ -3,9 +3,9 @@
 use kv_client::TypedKey as _;
 use serde::{Deserialize, Serialize};
 
-use super::status::JobStatus;
+use super::status::{JobStatus, is_live_job, is_live_run};
 use crate::index::{Facet, is_trusted};
-use crate::keys::{JobKey, JobLiveKey, RunKey};
+use crate::keys::{JobKey, JobLiveKey, RunKey, RunLiveKey};
 use crate::reader::{Reader, count_at, count_of, read, scan, snapshot_and};
 use crate::record::JobState;
 use crate::view::Scope;
@@ -23,6 +23,35 @@ pub struct Totals {
 pub async fn totals<R: Reader>(reader: &R) -> Result<Totals, R::Error> {
     let counts = read(reader, vec![count_of(RunKey::PREFIX), count_of(JobKey::PREFIX)]).await?.value;
     Ok(Totals { runs: count_at(&counts, 0), jobs: count_at(&counts, 1) })
+}
+
+/// The number of stored runs and jobs, and of the live ones among them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct WorkCounts {
+    /// All runs and jobs.
+    pub totals: Totals,
+    /// The runs that have not completed.
+    pub runs_in_progress: u64,
+    /// The jobs that have not ended.
+    pub active_jobs: u64,
+}
+
+/// Counts runs and jobs: in one transaction if the index is trusted, and otherwise by a scan of all records.
+pub async fn count_work<R: Reader>(reader: &R) -> Result<WorkCounts, R::Error> {
+    let requests = [RunKey::PREFIX, JobKey::PREFIX, RunLiveKey::PREFIX, JobLiveKey::PREFIX].map(count_of);
+    let (status, replies) = snapshot_and(reader, Scope::index_status().ranges(), requests.into()).await?;
+    let [runs, jobs, mut runs_in_progress, mut active_jobs] = [0, 1, 2, 3].map(|at| count_at(&replies, at));
+    if !is_trusted(&status.into())? {
+        (runs_in_progress, active_jobs) = (0, 0);
+        scan(reader, RunKey::PREFIX, |kv| runs_in_progress += u64::from(is_live_run(&kv.value))).await?;
+        scan(reader, JobKey::PREFIX, |kv| active_jobs += u64::from(is_live_job(&kv.value))).await?;
+    }
+    Ok(WorkCounts { totals: Totals { runs, jobs }, runs_in_progress, active_jobs })
+}
+
+/// Estimates the number of jobs that have not ended, from the index, which may be incomplete.
+pub async fn estimate_active_jobs<R: Reader>(reader: &R) -> Result<u64, R::Error> {
+    Ok(count_at(&read(reader, vec![count_of(JobLiveKey::PREFIX)]).await?.value, 0))
 }
 
 /// The number of jobs in each state.

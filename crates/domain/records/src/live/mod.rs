@@ -17,6 +17,6 @@ mod counts;
 mod status;
 mod work;
 
-pub use counts::{JobCounts, Totals, count_jobs, totals};
+pub use counts::{JobCounts, Totals, WorkCounts, count_jobs, count_work, estimate_active_jobs, totals};
 pub use status::job_of_run;
-pub use work::{LiveWork, load, scope};
+pub use work::{LiveWork, load, load_hosted, scope};

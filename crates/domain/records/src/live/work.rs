@@ -8,9 +8,12 @@ use kv_types::{EventKind, KeyRange, RangeRequest, Txn, TxnReply};
 
 use super::candidates::{JOBS, Key, Kind, RUNS, candidates, sibling};
 use super::status::{RunStatus, is_live_job};
-use crate::keys::{IndexStatusKey, JobCancelKey, JobKey, JobOwnerKey, RunKey, RunOwnerKey, RunTokenKey};
+use crate::index::is_trusted;
+use crate::keys::{
+    IndexStatusKey, JobAssignedKey, JobCancelKey, JobKey, JobOwnerKey, RunKey, RunOwnerKey, RunTokenKey,
+};
 use crate::plan::Failure;
-use crate::reader::{Reader, read};
+use crate::reader::{Reader, keys_of, read, snapshot_and};
 use crate::record::Phase;
 use crate::view::{Scope, View};
 
@@ -25,6 +28,26 @@ pub fn scope(extra: Scope) -> Scope {
 /// Reads the live jobs and runs and the records of [`scope`], at one revision.
 pub async fn load<R: Reader>(reader: &R, extra: Scope) -> Result<View, R::Error> {
     Ok(LiveWork::jobs_and_runs().read(reader, scope(extra).ranges()).await?.into())
+}
+
+/// Reads the nodes and the jobs that they own or that are placed on them, at one revision. It reads the jobs that wait for
+/// a node only while the index is not trusted.
+pub async fn load_hosted<R: Reader>(reader: &R) -> Result<View, R::Error> {
+    let whole = Scope::index_status().and_nodes().and_all::<JobOwnerKey>();
+    let (snapshot, assigned) =
+        snapshot_and(reader, whole.ranges(), vec![keys_of(JobAssignedKey::PREFIX)]).await?;
+    if !is_trusted(&snapshot.clone().into())? {
+        return Ok(LiveWork::jobs().read(reader, &[]).await?.into());
+    }
+    let placed_job = |entry: &[u8]| {
+        let entry = JobAssignedKey::decode(str::from_utf8(entry).ok()?)?;
+        Some(JobKey::new(&entry.job).encode().into_bytes())
+    };
+    let mut jobs: BTreeSet<Key> = snapshot.iter().filter_map(|kv| named_job(&kv.key)).collect();
+    jobs.extend(assigned.iter().flat_map(|reply| &reply.kvs).filter_map(|kv| placed_job(&kv.key)));
+    let mut snapshot = snapshot.with_partial(vec![KeyRange::prefix(JobKey::PREFIX)]);
+    fetch(reader, &mut snapshot, jobs.into_iter().collect()).await?;
+    Ok(snapshot.into())
 }
 
 /// The [`Selection`] of a watch cache that holds only live work.

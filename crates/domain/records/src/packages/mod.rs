@@ -71,7 +71,9 @@ pub use shared_jar::{RecordedCopies, shared_jar};
 pub(crate) use spread::KEPT_COPIES;
 pub use spread::{Sites, needed_copies};
 pub use standing::{Availability, NodeSelector, standing, unknown_nodes};
-pub use status::{CopyStatus, PackageStatus, package_status, packages, versions_status};
+pub use status::{
+    CopyStatus, PackageStatus, package_status, packages, packages_without_pins, versions_status,
+};
 pub use uses::{BeginUse, begin_use, end_use};
 
 use kv_client::Stored;

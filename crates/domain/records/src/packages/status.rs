@@ -106,12 +106,23 @@ impl Sites {
     pub fn status(&self, view: &View, package: &PackageId) -> Result<PackageStatus, Rejection> {
         join(view, self, package, &existing(view, package)?)
     }
+
+    /// Like [`Self::status`], and leaves `jobs` and `held_by` empty.
+    pub fn status_without_pins(&self, view: &View, package: &PackageId) -> Result<PackageStatus, Rejection> {
+        join_copies(view, self, package, &existing(view, package)?)
+    }
 }
 
 /// Returns the status of every package, sorted by name and version. Scope: [`crate::Scope::packages`].
 pub fn packages(view: &View) -> Result<Vec<PackageStatus>, Rejection> {
     let sites = Sites::of(view)?;
     view.all::<PackageKey>()?.iter().map(|(key, found)| join(view, &sites, &key.package, found)).collect()
+}
+
+/// Like [`packages`], and leaves `jobs` and `held_by` empty. Scope: [`crate::Scope::packages_without_pins`].
+pub fn packages_without_pins(view: &View) -> Result<Vec<PackageStatus>, Rejection> {
+    let (sites, all) = (Sites::of(view)?, view.all::<PackageKey>()?);
+    all.iter().map(|(key, found)| join_copies(view, &sites, &key.package, found)).collect()
 }
 
 /// Returns the status of every version of a name. Scope: [`crate::Scope::packages`].
@@ -130,6 +141,17 @@ pub fn versions_status(view: &View, name: &str) -> Result<Vec<PackageStatus>, Re
 }
 
 fn join(
+    view: &View,
+    sites: &Sites,
+    package: &PackageId,
+    found: &Stored<Package>,
+) -> Result<PackageStatus, Rejection> {
+    let Pins { jobs, held_by } = Pins::of(view, package)?;
+    let jobs = jobs.into_iter().map(|(job, _)| job.to_string()).collect();
+    Ok(PackageStatus { jobs, held_by, ..join_copies(view, sites, package, found)? })
+}
+
+fn join_copies(
     view: &View,
     sites: &Sites,
     package: &PackageId,
@@ -156,7 +178,6 @@ fn join(
         PackageState::Ready if lacks_a_possible_copy() => "DEGRADED",
         state => state.as_str(),
     };
-    let Pins { jobs, held_by } = Pins::of(view, package)?;
     Ok(PackageStatus {
         name: package.name.clone(),
         version: package.version.clone(),
@@ -167,8 +188,8 @@ fn join(
         digest: found.manifest.clone(),
         bytes: found.bytes,
         files: found.files,
-        jobs: jobs.into_iter().map(|(job, _)| job.to_string()).collect(),
-        held_by,
+        jobs: Vec::new(),
+        held_by: Vec::new(),
         error: found.error.clone(),
     })
 }

@@ -295,3 +295,21 @@ async fn the_index_and_the_scan_count_flink_jobs_alike() {
     assert_eq!(live::count_jobs(&source).await.unwrap(), scanned);
     assert_eq!(source.jobs_read.into_inner(), 0);
 }
+
+#[tokio::test]
+async fn counts_and_the_load_of_nodes_need_no_waiting_job() {
+    let cluster = Cluster::new();
+    cluster.finish(1);
+    (2..6).for_each(|number| cluster.admit(number));
+    let scanned = live::count_work(&cluster.world.kv).await.unwrap();
+    assert_eq!((scanned.totals.jobs, scanned.runs_in_progress, scanned.active_jobs), (5, 4, 4));
+    cluster.trust_index();
+    // Job 2 is placed, and job 3 has only an owner.
+    cluster.write(Op::put(format!("/job-assigned/a/{}", job(2)), r#"{"v":1}"#));
+    cluster.write(Op::put(format!("/job-owner/{}", job(3)), r#"{"v":1}"#));
+
+    let reader = counting_reader(&cluster);
+    assert_eq!(live::count_work(&reader).await.unwrap(), scanned);
+    assert_eq!(cached_jobs(&live::load_hosted(&reader).await.unwrap()), [key(2), key(3)]);
+    assert_eq!(reader.jobs_read.into_inner(), 2);
+}

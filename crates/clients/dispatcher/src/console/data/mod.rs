@@ -1,5 +1,6 @@
 //! Reads what pages show and no REST route returns. No read grows with the number of finished runs.
 
+pub(super) mod active_jobs;
 pub(super) mod cluster_report;
 pub(super) mod nodes;
 pub(super) mod processes;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use records::jobs::JobView;
+use records::jobs::{JobView, jobs_among};
 use records::nodes::{is_cordoned, is_draining, live};
 use records::record::{Node, Resources};
 
@@ -38,7 +38,8 @@ impl LiveNode {
 pub(in crate::console) async fn read(app: &AppState) -> Result<Vec<LiveNode>, ApiError> {
     let snapshot = app.live_jobs(Freshness::Linearizable).await?;
     let mut jobs = BTreeMap::<String, Vec<JobView>>::new();
-    for job in snapshot.joined()?.into_iter().filter(|job| !job.state().is_terminal()) {
+    let hosted = jobs_among(snapshot.view(), snapshot.hosted()?.into_iter())?;
+    for job in hosted.into_iter().filter(|job| !job.state().is_terminal()) {
         let placed = job.job.placed.as_ref().map(|placed| &placed.node);
         if let Some(node) = job.owner.as_ref().map(|owner| &owner.node).or(placed).cloned() {
             jobs.entry(node).or_default().push(job);

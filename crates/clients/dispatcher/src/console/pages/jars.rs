@@ -21,7 +21,7 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
     let paging = Paging::of(&context, "page", &jars);
     let sites = Sites::of(&view)?;
     let rows = html! {
-        @for (key, jar) in paging.rows { (row(&context, &key.jar, jar, sites.status(&view, &jar.package).ok())) }
+        @for (key, jar) in paging.rows { (row(&context, &key.jar, jar, sites.status_without_pins(&view, &jar.package).ok())) }
     };
     let content = html! {
         (package_parts::heading(&context))

@@ -144,7 +144,7 @@ fn packages(context: &Context, view: &View, node: &String) -> Result<Markup, Rej
         @if held.is_empty() { (empty("This node holds no package.", "")) }
         ul.items {
             @for key in paging.rows {
-                @let package = sites.status(view, &key.package)?;
+                @let package = sites.status_without_pins(view, &key.package)?;
                 @let jar = jars.iter().find(|(_, jar)| jar.package == key.package);
                 li {
                     a href=(context.package_url("/ui/packages", &key.package)) { @if let Some((_, jar)) = jar { (jar.file_name) } @else { (key.package) } }

@@ -1,14 +1,12 @@
 //! Renders the overview: the verdict, unhealthy deployments, what waits and why, runs over time, and the replicas.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
 use axum::Extension;
 use maud::{Markup, html};
 use records::deployments::Status;
 use records::health::ClusterVerdict;
 use records::index::is_trusted;
-use records::jobs::JobView;
 use records::keys::{DeploymentKey, FlinkApplicationKey};
 use records::listing::{Kind, Order, Query};
 use records::record::JobState;
@@ -17,6 +15,7 @@ use rest_types::FlinkClusters;
 
 use super::PageResult;
 use crate::console::context::Context;
+use crate::console::data::active_jobs::ActiveJobs;
 use crate::console::data::cluster_report::{HealthCache, Report};
 use crate::console::data::run_counts::{self, PERIODS};
 use crate::console::data::search;
@@ -30,11 +29,7 @@ const SHOWN: usize = 5;
 
 /// The work in progress.
 struct Load {
-    /// The admission times of the jobs that have not ended.
-    active: Vec<u64>,
-    running: usize,
-    /// The waiting jobs of each reason, oldest first.
-    waits: BTreeMap<String, Vec<JobView>>,
+    jobs: ActiveJobs,
     /// The deployments that have no job and cannot start one, each with the reason.
     blocked: Vec<(String, String)>,
     slots: u64,
@@ -83,17 +78,17 @@ async fn work(context: &Context) -> Result<Markup, ApiError> {
     let load = load(context).await?;
     let (history, failures) = tokio::try_join!(history(context, &load), failures(context))?;
     let flink = flink_clusters(context).await;
-    let waiting = load.waits.values().map(Vec::len).sum::<usize>() + load.blocked.len();
+    let waiting = load.jobs.waits.values().map(|wait| wait.count).sum::<usize>() + load.blocked.len();
     let used = load.slots.saturating_sub(load.free_slots);
     let tile = |name: &str, url: String, figure: u64, detail: Markup| {
         html! { a.tile href=(url) { span { (name) } b { (number(figure)) } small { (detail) } } }
     };
-    let oldest = load.waits.values().map(|jobs| jobs[0].job.admitted_at_ms).min();
+    let oldest = load.jobs.waits.values().map(|wait| wait.oldest.job.admitted_at_ms).min();
     Ok(html! {
         (unhealthy_deployments(context))
         div #tiles .tiles {
-            (tile("Running", context.url_with("/ui/runs", &[("state", "RUNNING")]), load.running as u64,
-                html! { "of " (count(load.active.len(), "active job")) }))
+            (tile("Running", context.url_with("/ui/runs", &[("state", "RUNNING")]), load.jobs.running as u64,
+                html! { "of " (count(load.jobs.admitted_at_ms.len(), "active job")) }))
             (tile("Waiting", "#waits".into(), waiting as u64, html! {
                 @if let Some(at) = oldest { "oldest from " (ago(at, context.now_ms)) }
                 @else if waiting > 0 { "without a job yet" }
@@ -160,20 +155,9 @@ async fn flink_clusters(context: &Context) -> Option<Markup> {
 
 async fn load(context: &Context) -> Result<Load, ApiError> {
     let live = context.app.live_jobs(Freshness::Linearizable).await?;
-    let mut jobs = live.joined()?;
-    // An application counts once, as the job of its JobManager.
-    jobs.retain(|job| !job.state().is_terminal() && !job.job.kind.is_auxiliary());
-    let mut waits = BTreeMap::<_, Vec<_>>::new();
-    for job in jobs.iter().filter(|job| context.app.audience.shows(&job.job.value)) {
-        if let Some(reason) = job.waits_for(live.view(), context.now_ms) {
-            waits.entry(reason).or_default().push(job.clone());
-        }
-    }
     let slots = live.slots()?;
     Ok(Load {
-        active: jobs.iter().map(|job| job.job.admitted_at_ms).collect(),
-        running: jobs.iter().filter(|job| job.state() == JobState::Running).count(),
-        waits,
+        jobs: ActiveJobs::of(&live, &context.app.audience, context.now_ms)?,
         blocked: blocked_deployments(context),
         slots: slots.values().map(|node| u64::from(node.slots)).sum(),
         free_slots: slots
@@ -200,22 +184,22 @@ fn blocked_deployments(context: &Context) -> Vec<(String, String)> {
 }
 
 fn waits(context: &Context, load: &Load) -> Markup {
-    let mut groups: Vec<_> = load.waits.iter().collect();
-    groups.sort_by_key(|(_, jobs)| jobs[0].job.admitted_at_ms);
+    let mut groups: Vec<_> = load.jobs.waits.iter().collect();
+    groups.sort_by_key(|(_, wait)| wait.oldest.job.admitted_at_ms);
     html! {
         @if groups.is_empty() && load.blocked.is_empty() { (empty("No job is waiting.", "")) }
         ul.items {
             @for (name, reason) in load.blocked.iter().take(SHOWN) {
                 li { div { a href=(context.deployment_url(name)) { (name) } p { (reason) } } }
             }
-            @for (reason, jobs) in groups.iter().take(SHOWN) {
+            @for (reason, wait) in groups.iter().take(SHOWN) {
                 li {
                     div {
-                        a href=(context.job_url(&jobs[0].id)) { (jobs[0].job.trigger) }
-                        @if jobs.len() > 1 { span.muted { " and " (number(jobs.len() as u64 - 1)) " more" } }
+                        a href=(context.job_url(&wait.oldest.id)) { (wait.oldest.job.trigger) }
+                        @if wait.count > 1 { span.muted { " and " (number(wait.count as u64 - 1)) " more" } }
                         p { (reason) }
                     }
-                    (ago(jobs[0].job.admitted_at_ms, context.now_ms))
+                    (ago(wait.oldest.job.admitted_at_ms, context.now_ms))
                 }
             }
             @if groups.len() > SHOWN {
@@ -251,7 +235,7 @@ async fn history(context: &Context, load: &Load) -> Result<Markup, ApiError> {
     let wanted = context.params.text("period");
     let period = PERIODS.iter().find(|period| Some(period.id) == wanted.as_deref()).unwrap_or(&PERIODS[0]);
     let (buckets, status) = tokio::join!(
-        run_counts::count(&context.app, period, context.now_ms, &load.active),
+        run_counts::count(&context.app, period, context.now_ms, &load.jobs.admitted_at_ms),
         context.app.fresh(Scope::index_status())
     );
     let buckets = buckets?;

@@ -1,4 +1,4 @@
-//! Tests that the work for a page does not grow with the number of finished runs.
+//! Tests that the work for a page does not grow with the number of finished or waiting runs.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -6,10 +6,11 @@ use kv_client::{MemKv, Revisioned};
 use kv_types::{OpReply, Txn, TxnReply};
 use records::index::{NewestFirst, facets};
 use records::keys::{JobIndexKey, JobKey, RunIndexKey, RunKey};
-use records::listing::{Kind, Order, Page, Query, Reader, page};
+use records::listing::{Kind, LiveIndex, Order, Page, Query, Reader, page, page_with_live};
 use records::record::{IndexEntry, JobState, Phase};
 use records::{Failure, TxnBuilder};
 
+use super::indexed;
 use super::workload::Workload;
 use crate::world::{job, trigger};
 
@@ -98,4 +99,24 @@ async fn a_page_reads_a_bounded_number_of_keys() {
     by_id.max_examined = 20;
     let (found, keys) = first_page(&kv, by_id, &[("label", "team=b")]).await;
     assert!(found.rows.is_empty() && found.next.is_some() && keys < 50, "{keys} keys");
+}
+
+#[tokio::test]
+async fn with_indexed_live_work_a_page_reads_no_waiting_run() {
+    let mut workload = Workload::with_seed(0);
+    (0..40).for_each(|_| workload.admit());
+    let (key, mut rare) = workload.world.view().all::<JobKey>().unwrap().remove(0);
+    rare.value.options.labels = [("rare".into(), "yes".into())].into();
+    workload.write(TxnBuilder::new().put::<JobKey>(&key, &rare.value));
+    let work = indexed(&mut LiveIndex::default(), &workload.world.kv).await;
+    for (order, label, rows) in
+        [(Order::Newest, "", 10), (Order::Newest, "rare=yes", 1), (Order::Id, "rare=yes", 1)]
+    {
+        let mut query = Query::new(Kind::Jobs, order);
+        query.limit = 10;
+        query.set("label", label).unwrap();
+        let reader = CountingReader { kv: workload.world.kv.clone(), keys: AtomicUsize::new(0) };
+        let found = page_with_live(&reader, &query, Some(&work)).await.unwrap();
+        assert_eq!((found.rows.len(), reader.keys.into_inner()), (rows, 0), "{query:?}");
+    }
 }

@@ -7,14 +7,16 @@ mod workload;
 use std::cmp::Reverse;
 use std::sync::Mutex;
 
-use kv_client::Revisioned;
+use kv_client::{MemKv, Revisioned};
 use kv_types::{PutRequest, Txn, TxnReply};
 use records::jobs::{self, JobView};
 use records::keys::{JobKey, RunKey, encode_segment};
-use records::listing::{AllJobs, Filter, Kind, Order, Page, Query, Reader, Row, page};
+use records::listing::{
+    AllJobs, Filter, IndexedWork, Kind, LiveIndex, Order, Page, Query, Reader, Row, page, page_with_live,
+};
 use records::ownership::Owned as _;
 use records::record::{Exit, JobState, Phase};
-use records::{Failure, TxnBuilder, View};
+use records::{Failure, Parsed, Scope, TxnBuilder, View, live};
 
 use self::workload::{LABELS, NODES, USERS, Workload};
 use crate::world::NOW_MS;
@@ -27,12 +29,21 @@ fn ids_of(page: &Page) -> Vec<String> {
     page.rows.iter().map(id_of).collect()
 }
 
+/// Updates an index to the store's live work, as a dispatcher does for a list.
+async fn indexed(index: &mut LiveIndex, kv: &MemKv) -> IndexedWork {
+    index.at(&live::load(kv, Scope::default()).await.unwrap(), &Parsed::default())
+}
+
 /// Reads all pages, and returns the ids of their rows. Each follow-up query is encoded as a URL query string and parsed
 /// again. The first page of an ordered list must also survive a round trip through `export`.
-async fn list(reader: &impl Reader<Error = Failure>, first: &Query) -> Vec<String> {
+async fn list(
+    reader: &impl Reader<Error = Failure>,
+    first: &Query,
+    live: Option<&IndexedWork>,
+) -> Vec<String> {
     let (mut query, mut ids) = (first.clone(), Vec::new());
     for _ in 0..500 {
-        let found = page(reader, &query).await.unwrap();
+        let found = page_with_live(reader, &query, live).await.unwrap();
         assert!(found.rows.len() <= query.limit, "{query:?}");
         ids.extend(ids_of(&found));
         if query.cursor.is_none() && query.order != Order::Any {
@@ -122,7 +133,7 @@ fn random_query(workload: &mut Workload) -> Query {
 async fn campaign_the_indexes_and_the_scan_list_the_same_rows() {
     let mut listed = 0;
     for seed in 0..testkit::campaign_size(4, 200) {
-        let mut workload = Workload::with_seed(seed);
+        let (mut workload, mut index) = (Workload::with_seed(seed), LiveIndex::default());
         for _ in 0..3 {
             (0..70).for_each(|_| workload.step());
             for _ in 0..12 {
@@ -131,11 +142,15 @@ async fn campaign_the_indexes_and_the_scan_list_the_same_rows() {
                 listed += expected.len();
                 for is_trusted in [true, false] {
                     workload.trust_indexes(is_trusted);
-                    let mut found = list(&workload.world.kv, &query).await;
-                    if query.order == Order::Any {
-                        found.sort();
+                    let work = indexed(&mut index, &workload.world.kv).await;
+                    for live in [None, Some(&work)] {
+                        let mut found = list(&workload.world.kv, &query, live).await;
+                        if query.order == Order::Any {
+                            found.sort();
+                        }
+                        let source = format!("indexes trusted: {is_trusted}, live index: {}", live.is_some());
+                        assert_eq!(found, expected, "seed {seed}, {source}, {query:?}");
                     }
-                    assert_eq!(found, expected, "seed {seed}, indexes trusted: {is_trusted}, {query:?}");
                 }
             }
         }
@@ -168,8 +183,10 @@ async fn campaign_a_row_that_ends_during_a_list_is_neither_lost_nor_repeated() {
         // Every fourth seed takes the scan path.
         workload.trust_indexes(seed % 4 > 0);
         let expected = expected_ids(&workload.world.view(), &query);
+        let work = indexed(&mut LiveIndex::default(), &workload.world.kv).await;
+        let live = (seed % 3 > 0).then_some(&work);
         assert_eq!(
-            list(&ChangingStore(Mutex::new(workload)), &query).await,
+            list(&ChangingStore(Mutex::new(workload)), &query, live).await,
             expected,
             "seed {seed}, {query:?}"
         );
@@ -202,11 +219,14 @@ async fn an_unreadable_record_is_reported_and_hides_no_other() {
     }
     for (order, is_trusted) in [(Order::Id, true), (Order::Newest, true), (Order::Newest, false)] {
         workload.trust_indexes(is_trusted);
-        let found = page(kv, &Query::new(Kind::Runs, order)).await.unwrap();
-        // The damaged run has no row. The run of the damaged job has one, with the state UNREADABLE.
-        assert_eq!(found.rows.len(), rows.len() - 1);
-        assert_eq!(found.rows.iter().filter(|row| row.state() == Some("UNREADABLE")).count(), 1);
-        assert_eq!(found.unreadable().into_iter().map(|record| record.key).collect::<Vec<_>>(), damaged);
+        let work = indexed(&mut LiveIndex::default(), kv).await;
+        for live in [None, Some(&work)] {
+            let found = page_with_live(kv, &Query::new(Kind::Runs, order), live).await.unwrap();
+            // The damaged run has no row. The run of the damaged job has one, with the state UNREADABLE.
+            assert_eq!(found.rows.len(), rows.len() - 1);
+            assert_eq!(found.rows.iter().filter(|row| row.state() == Some("UNREADABLE")).count(), 1);
+            assert_eq!(found.unreadable().into_iter().map(|record| record.key).collect::<Vec<_>>(), damaged);
+        }
     }
 }
 
