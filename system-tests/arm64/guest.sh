@@ -21,8 +21,6 @@ set_up_host() {
   busybox hostname localhost
   mkdir -p /dev/shm
   ln -s /proc/self/fd /dev/fd
-  # With this file, aws-lc takes its seed from the kernel. Under emulation, gathering CPU jitter outlasts a TLS handshake.
-  head -c 4096 /dev/zero > /dev/sysgenid
   ln -s mawk /usr/bin/awk
   echo '127.0.0.1 localhost' > /etc/hosts
   printf '%s\n' root:x:0:0::/root:/bin/bash nobody:x:65534:65534::/:/bin/false > /etc/passwd

@@ -2,7 +2,7 @@
 
 use std::{
     path::PathBuf,
-    sync::{Arc, Mutex, OnceLock, PoisonError, atomic::AtomicUsize},
+    sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
@@ -16,6 +16,7 @@ use syntax::text;
 use crate::{
     address::{is_tls, with_tls, without_scheme},
     exit::Failure,
+    pool::{Pool, StoreSettings},
     tls::Credentials,
 };
 
@@ -49,8 +50,8 @@ pub struct Globals {
     pub implied_context: Option<PathBuf>,
     /// The default context, if it was skipped because other addresses were given.
     pub unused_context: Option<PathBuf>,
-    /// The connections to `dispatchers`, created at their first use.
-    pub rest: Arc<OnceLock<Connections>>,
+    /// The connections to replicas and dispatchers, created at their first use. Clones share them.
+    pub pool: Arc<Pool>,
     /// Whether dispatchers may respond with their last known records during an outage of the store.
     pub accepts_stale: bool,
     /// Whether they have.
@@ -95,15 +96,6 @@ impl Staleness {
     }
 }
 
-/// What all requests to one list of dispatchers share.
-#[derive(Debug, Clone)]
-pub struct Connections {
-    /// The connection pool.
-    pub(crate) http: reqwest::Client,
-    /// The index of the URL that responded last.
-    pub first: Arc<AtomicUsize>,
-}
-
 /// The value of `--output`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Output {
@@ -117,6 +109,11 @@ impl Globals {
     /// Settings without any address or credential.
     pub fn offline(output: Option<Output>, command_timeout: Duration) -> Self {
         Self { output, command_timeout, ..Self::default() }
+    }
+
+    /// Returns the settings that a kept connection to the store depends on.
+    pub(crate) fn store_settings(&self) -> StoreSettings {
+        (self.endpoints.clone(), self.command_timeout)
     }
 
     /// Whether every endpoint uses TLS.

@@ -8,6 +8,7 @@
 //! | [`context`], [`cli`] | which cluster a command addresses, with which credential and output format |
 //! | [`client`] | the operations on a cluster, through a dispatcher's REST API or in the store |
 //! | [`store`] | the gRPC connection to one replica |
+//! | [`pool`] | the connections that a command keeps between its requests |
 //! | [`address`], [`tls`] | the addresses of replicas and dispatchers; the client's TLS files |
 //! | [`show`], [`exit`] | output and progress; failures and exit codes |
 //! | [`local`] | this machine's files, signals and `metastored` |
@@ -21,6 +22,7 @@ pub mod client;
 pub mod context;
 pub mod exit;
 pub mod local;
+pub mod pool;
 pub mod show;
 pub mod store;
 pub mod tls;

@@ -195,10 +195,3 @@ async fn accepts_plain_text(address: &str) -> bool {
     };
     acknowledged.await.is_ok()
 }
-
-/// Seeds the random generator of TLS. Call it before the timeout of a connection starts: the first use gathers CPU jitter,
-/// which can take seconds on a busy host, and the server would be reported as unreachable.
-pub fn seed_random(connector: &Connector) {
-    // The handshake reports a failure.
-    let _ = connector.config(&[]).crypto_provider().secure_random.fill(&mut [0]);
-}

@@ -51,6 +51,8 @@ fn cargo_install(work_dir: &Path) -> anyhow::Result<PathBuf> {
     for name in config.get("env").and_then(toml::Value::as_table).into_iter().flat_map(toml::Table::keys) {
         cargo.env_remove(name);
     }
+    // docs/operate/install.md tells users to set this one.
+    cargo.env("AWS_LC_SYS_NO_JITTER_ENTROPY", "1");
     tools::run(cargo.current_dir(work_dir))?;
     Ok(root.join("bin"))
 }

@@ -4,14 +4,18 @@ use std::collections::BTreeSet;
 
 use records::{
     View,
-    listing::{MAX_ROWS, Position, Query, Row},
+    listing::{Filter, MAX_ROWS, Order, Position, Query, Row},
+    live::estimate_active_jobs,
 };
 
 use super::{
-    Client,
-    source::{Source, unreadable_warning},
+    Client, Dispatchers,
+    source::{Source, Via, unreadable_warning},
 };
 use crate::exit::Failure;
+
+/// Above this number of active jobs, connecting to a dispatcher costs less than reading them from the store.
+const LONG_QUEUE: u64 = 200;
 
 /// The rows of a list in their printed form.
 pub struct Found<T> {
@@ -60,10 +64,37 @@ impl Client<'_> {
             }
             Ok((found, warnings))
         };
-        let (found, warnings) = self.read(read).await?;
+        let listed = match self.dispatcher_for_long_queue(query).await? {
+            Some(dispatcher) => read(&Source { client: self, via: Via::Rest(dispatcher) }).await.ok(),
+            None => None,
+        };
+        let (found, warnings) = match listed {
+            Some(listed) => listed,
+            None => self.read(read).await?,
+        };
         for warning in warnings.into_iter().filter(|warning| warned.insert(warning.clone())) {
             eprintln!("{warning}");
         }
         Ok(found)
+    }
+
+    /// Returns a dispatcher to try before the store, if each page would have to read a long queue from the store. Only
+    /// dispatchers have an index of live work.
+    async fn dispatcher_for_long_queue(self, query: &Query) -> Result<Option<Dispatchers>, Failure> {
+        let globals = self.globals;
+        // With a token or a password, a dispatcher would see another user than the store does.
+        let is_same_user = globals.token.is_none() && globals.user.is_none();
+        let reads_everything = query.order != Order::Newest && query.filter == Filter::default();
+        if globals.reads_through_dispatchers || !is_same_user || reads_everything {
+            return Ok(None);
+        }
+        let estimate = async |source: &Source<'_>| match &source.via {
+            Via::Replica(store) => estimate_active_jobs(store).await,
+            Via::Rest(_) => Ok(0),
+        };
+        if self.read(estimate).await? <= LONG_QUEUE {
+            return Ok(None);
+        }
+        Ok(self.dispatchers().await.ok().and_then(|all| all.one_try()))
     }
 }

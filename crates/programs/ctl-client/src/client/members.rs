@@ -20,6 +20,7 @@ impl Members {
         let store = Store::connect(globals).await?;
         let request = pb::MemberListRequest { linearizable: true };
         let reply = store.call("", store.cluster().member_list(request)).await?;
+        store.keep(globals);
         Ok(Self { store, all: reply.members, header: reply.header })
     }
 

@@ -42,7 +42,7 @@ pub use self::{
     raw::RawStore,
     rest::{Dispatchers, PackageFile, Sink},
     runs::{Report, find_job},
-    source::{Live, load_at, load_from},
+    source::{load_at, load_from},
     tokens::TokenSummary,
     work_files::WorkDir,
 };
@@ -62,13 +62,15 @@ impl Globals {
 }
 
 impl Client<'_> {
-    /// Connects to the store.
+    /// Returns the command's client of the store, which connects at its first call.
     pub fn kv(self) -> Result<EtcdKv, Failure> {
-        let Globals { endpoints, user, tls, .. } = self.globals;
-        let options =
-            EtcdOptions { call_timeout: self.timeout(), login: user.clone(), ..EtcdOptions::default() };
-        EtcdKv::connect_with(endpoints, options, tls.connector())
-            .map_err(|error| Failure::usage(error.to_string()))
+        let Globals { endpoints, user, tls, pool, .. } = self.globals;
+        pool.kv.get_or_create(self.globals.store_settings(), || {
+            let options =
+                EtcdOptions { call_timeout: self.timeout(), login: user.clone(), ..EtcdOptions::default() };
+            EtcdKv::connect_with(endpoints, options, tls.connector())
+                .map_err(|error| Failure::usage(error.to_string()))
+        })
     }
 
     fn timeout(self) -> Duration {
@@ -96,3 +98,6 @@ impl Client<'_> {
         rest::parse(self.call(method, path).await?).await
     }
 }
+
+#[cfg(test)]
+mod tests;

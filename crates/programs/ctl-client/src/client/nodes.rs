@@ -8,16 +8,21 @@ use records::{
     health::{Observed, Reason, odd_hosts},
     jobs::count_load,
     keys::{JobKey, JobOwnerKey, NodeDrainKey, NodeKey, encode_segment},
-    nodes,
+    live, nodes,
     packages::needed_copies_by_node,
     record::{Capabilities, Cpus, Enforcement, Node, NodeSeen, Resources, Role},
 };
 use reqwest::Method;
 use rest_types::{DeclaredDead, OutageReport, Reconcilers};
+use retry_policy::Policy;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use super::{Client, source::warn_unreadable};
+use super::{
+    Client,
+    rest::parse,
+    source::{Source, Via, warn_unreadable},
+};
 use crate::{
     exit::{CONFLICT, Failure},
     show::Timestamp,
@@ -113,6 +118,27 @@ struct ReportedNode {
     used: Resources,
 }
 
+impl Source<'_> {
+    /// Returns a view of the nodes, and what the jobs of each node take. It reads no job that waits for a node.
+    async fn nodes_and_use(&self) -> Result<(View, BTreeMap<String, Resources>), Failure> {
+        match &self.via {
+            Via::Replica(store) => {
+                let view = live::load_hosted(store).await?;
+                let jobs = view.all::<JobKey>()?;
+                let loads = count_load(&view, jobs.iter().map(|(key, job)| (&key.job, &job.value)))?;
+                Ok((view, loads.into_iter().map(|(of, load)| (of.node, load.used)).collect()))
+            }
+            // A dispatcher's count includes the jobs of teams that this user cannot read.
+            Via::Rest(rest) => {
+                let timeout = self.client.timeout();
+                let view = rest.read(&Scope::nodes(), timeout).await?;
+                let listed: ReportedNodes = parse(rest.simple(Method::GET, "/nodes", timeout).await?).await?;
+                Ok((view, listed.nodes.into_iter().map(|row| (row.node, row.used)).collect()))
+            }
+        }
+    }
+}
+
 impl Client<'_> {
     /// Returns the registered nodes and then, on request, those that have left.
     pub async fn nodes(self, with_departed: bool) -> Result<Vec<NodeSummary>, Failure> {
@@ -124,9 +150,9 @@ impl Client<'_> {
         self,
         with_departed: bool,
     ) -> Result<(Vec<NodeSummary>, Vec<Reason>), Failure> {
-        let view = self.load_live(Scope::default()).await?.view;
+        let (view, used) = self.read(async |source| source.nodes_and_use().await).await?;
         warn_unreadable(&view);
-        let mut all = registered(&view, &self.reported_use().await)?;
+        let mut all = registered(&view, &used)?;
         if with_departed {
             // This is a later revision, at which a listed node may have left.
             let mut departed = departed(&self.load(nodes::departures_scope()).await?)?;
@@ -134,15 +160,6 @@ impl Client<'_> {
             all.append(&mut departed);
         }
         Ok((all, odd_hosts(&Observed::default(), &view)?))
-    }
-
-    /// Returns each node's use as a dispatcher counts it, which includes the jobs of teams that this user cannot read.
-    async fn reported_use(self) -> BTreeMap<String, Resources> {
-        if !self.globals.reads_through_dispatchers {
-            return BTreeMap::new();
-        }
-        let listed = self.fetch::<ReportedNodes>(Method::GET, "/nodes").await;
-        listed.into_iter().flat_map(|listed| listed.nodes).map(|row| (row.node, row.used)).collect()
     }
 
     /// Deletes the record of a node that has left, and its drain.
@@ -178,7 +195,7 @@ impl Client<'_> {
         let (dispatchers, path) =
             (self.dispatchers().await?, format!("/nodes/{}/dead", encode_segment(node)));
         let sent = dispatchers.call(Method::POST, &path, true, async |it| Ok(it.timeout(self.timeout())));
-        super::rest::parse(sent.await.map_err(|failure| failure.with_check_command("job list"))?).await
+        parse(sent.await.map_err(|failure| failure.with_check_command("job list"))?).await
     }
 
     /// Asks the nodes, through a dispatcher, which jobs they run. It needs no quorum.
@@ -191,7 +208,7 @@ impl Client<'_> {
         /// How long a dispatcher waits for the nodes.
         const KILL_TIME: Duration = Duration::from_secs(10);
         let path = format!("/outage/jobs/{job}/kill");
-        super::rest::parse(
+        parse(
             self.dispatchers()
                 .await?
                 .simple(Method::POST, &path, self.timeout() + KILL_TIME)
@@ -240,10 +257,10 @@ impl Client<'_> {
         timeout: Duration,
         mut report: impl FnMut(&[PackageId]),
     ) -> Result<Option<Vec<PackageId>>, Failure> {
-        const MIN_PAUSE: Duration = Duration::from_millis(200);
+        const CHECKS: Policy = Policy::new(Duration::from_millis(10), Duration::from_millis(200));
         /// A check reads the records of all packages, so the next one waits this many times as long as that took.
         const REST_FACTOR: u32 = 4;
-        let started = Instant::now();
+        let (started, mut backoff) = (Instant::now(), CHECKS.start());
         loop {
             let checked_at = Instant::now();
             let view =
@@ -257,7 +274,7 @@ impl Client<'_> {
             if started.elapsed() >= timeout {
                 return Ok(None);
             }
-            sleep(MIN_PAUSE.max(checked_at.elapsed() * REST_FACTOR)).await;
+            sleep(backoff.next_delay().max(checked_at.elapsed() * REST_FACTOR)).await;
         }
     }
 
@@ -289,10 +306,8 @@ fn check_drained(view: &View, node: &str) -> Result<(), Failure> {
     Err(Failure::new(CONFLICT, format!("the drain of node {node} was cancelled")))
 }
 
-fn registered(view: &View, reported: &BTreeMap<String, Resources>) -> Result<Vec<NodeSummary>, Failure> {
-    let (mut rows, jobs) = (Vec::new(), view.all::<JobKey>()?);
-    let loads = count_load(view, jobs.iter().map(|(key, job)| (&key.job, &job.value)))?;
-    let loads: BTreeMap<_, _> = loads.into_iter().map(|(of, load)| (of.node, load)).collect();
+fn registered(view: &View, used: &BTreeMap<String, Resources>) -> Result<Vec<NodeSummary>, Failure> {
+    let mut rows = Vec::new();
     for (NodeKey { node: name }, stored) in view.all::<NodeKey>()? {
         let (node, draining) = (stored.value, nodes::is_draining(view, &name)?);
         let state = match (node.stopping, draining) {
@@ -301,17 +316,15 @@ fn registered(view: &View, reported: &BTreeMap<String, Resources>) -> Result<Vec
             (false, true) => NodeState::Draining,
             (false, false) => NodeState::Alive,
         };
-        let mut load = loads.get(&name).copied().unwrap_or_default();
-        load.used =
-            reported.get(&name).copied().filter(|used| used.slots > load.used.slots).unwrap_or(load.used);
+        let (capacity, used) = (node.capacity(), used.get(&name).copied().unwrap_or_default());
         let presence = Presence::Registered {
             incarnation: stored.create_revision,
             slots: node.slots,
-            slots_used: load.used.slots,
-            memory_bytes: load.capacity.memory_bytes,
-            memory_bytes_used: load.used.memory_bytes,
-            cpus: Cpus::from_millis(load.capacity.cpu_millis),
-            cpus_used: Cpus::from_millis(load.used.cpu_millis),
+            slots_used: used.slots,
+            memory_bytes: capacity.memory_bytes,
+            memory_bytes_used: used.memory_bytes,
+            cpus: Cpus::from_millis(capacity.cpu_millis),
+            cpus_used: Cpus::from_millis(used.cpu_millis),
             labels: node.labels.clone(),
             enforcement: Box::new(node.offer.enforcement.clone()),
             capabilities: node.capabilities.without_retired(),

@@ -41,7 +41,11 @@ impl Census {
         if globals.endpoints.is_empty() {
             return Ok(Self::of_dispatcher(globals.client().store_members().await?.members));
         }
-        let mut members = local_members(globals).await?;
+        Ok(Self::of_members(globals, local_members(globals).await?).await)
+    }
+
+    /// Asks these members concurrently.
+    pub async fn of_members(globals: &Globals, mut members: Vec<pb::Member>) -> Self {
         members.sort_by(|a, b| a.name.cmp(&b.name));
         let ask = async |member: pb::Member| {
             let status = match preferred_url(&member.client_ur_ls) {
@@ -69,7 +73,7 @@ impl Census {
             census.members.push((member, response.map(Response::into_inner)));
         }
         census.find_moved(globals).await;
-        Ok(census)
+        census
     }
 
     /// Looks for unreachable members at the user's other endpoints. That can take another timeout, so it is done only if

@@ -8,22 +8,21 @@ use kv_types::{Op, OpReply, RangeRequest, Revision, Txn, TxnReply};
 use records::{
     JobId, Reader, Scope, View,
     jobs::JobIdPrefix,
-    keys::{FrozenKey, JobKey, RunKey},
+    keys::FrozenKey,
     listing::{self, Page, Query},
-    live::{self, Totals},
-    record::Phase,
+    live::{self, WorkCounts},
 };
 
-use super::{Client, Dispatchers};
-use crate::{exit::Failure, show, store::Store};
+use super::{Client, Dispatchers, RawStore};
+use crate::{address::without_scheme, exit::Failure, show, store::Store};
 
 /// Where records are read. Every read is linearizable, and has one revision.
 pub(super) struct Source<'a> {
-    client: Client<'a>,
-    via: Via,
+    pub(super) client: Client<'a>,
+    pub(super) via: Via,
 }
 
-enum Via {
+pub(super) enum Via {
     Replica(Store),
     Rest(Dispatchers),
 }
@@ -36,9 +35,9 @@ impl Source<'_> {
         }
     }
 
-    async fn live(&self, extra: &Scope) -> Result<(View, Totals), Failure> {
+    async fn live(&self, extra: &Scope) -> Result<View, Failure> {
         match &self.via {
-            Via::Replica(store) => Ok((live::load(store, extra.clone()).await?, live::totals(store).await?)),
+            Via::Replica(store) => live::load(store, extra.clone()).await,
             Via::Rest(rest) => rest.read_live(extra, self.client.timeout()).await,
         }
     }
@@ -70,10 +69,20 @@ impl<'a> Client<'a> {
         self.load(scope).await.inspect(warn_unreadable)
     }
 
-    /// Reads live work, the nodes and the records of `extra`.
-    pub async fn load_live(self, extra: Scope) -> Result<Live, Failure> {
-        let (view, totals) = self.read(async |source| source.live(&extra).await).await?;
-        Live::new(view, &totals)
+    /// Reads live work, the nodes and the records of `extra`. The view does not have finished runs and jobs.
+    pub async fn load_live(self, extra: Scope) -> Result<View, Failure> {
+        self.read(async |source| source.live(&extra).await).await
+    }
+
+    /// Counts the runs and the jobs. Through a dispatcher, that needs the role admin.
+    pub async fn count_work(self) -> Result<WorkCounts, Failure> {
+        let count = async |source: &Source<'_>| match &source.via {
+            Via::Replica(store) => live::count_work(store).await,
+            Via::Rest(rest) => {
+                live::count_work(&RawStore::Rest { dispatchers: rest.clone(), timeout: self.timeout() }).await
+            }
+        };
+        self.read(count).await
     }
 
     /// Returns what to do about a frozen cluster, which explains why no node is registered. `None` if it is not frozen, or
@@ -83,7 +92,8 @@ impl<'a> Client<'a> {
         records::frozen::reject_if_frozen(&view).err().map(|frozen| frozen.text)
     }
 
-    /// Calls `read` with the dispatchers or with the first replica that responds, as the context selects.
+    /// Calls `read` with the dispatchers or with the first replica that responds, as the context selects. That replica
+    /// also gets the next call, over the same connection.
     pub(super) async fn read<T>(
         self,
         read: impl AsyncFn(&Source<'a>) -> Result<T, Failure>,
@@ -99,10 +109,22 @@ impl<'a> Client<'a> {
                 found => return found,
             }
         }
+        let mut endpoints: Vec<&String> = globals.endpoints.iter().collect();
+        if let Some(store) = Store::kept(globals) {
+            if let Ok(found) = read(&Source { client, via: Via::Replica(store.clone()) }).await {
+                return Ok(found);
+            }
+            // The connection may have broken, or its login expired. The replica may also hang, so it is tried last.
+            globals.pool.replica.clear();
+            endpoints.sort_by_key(|endpoint| without_scheme(endpoint) == without_scheme(&store.endpoint));
+        }
         let mut last: Option<Failure> = None;
-        for endpoint in &globals.endpoints {
+        for endpoint in endpoints {
             let found = match Store::connect_to(endpoint, globals).await {
-                Ok(store) => read(&Source { client, via: Via::Replica(store) }).await,
+                Ok(store) => {
+                    let found = read(&Source { client, via: Via::Replica(store.clone()) }).await;
+                    found.inspect(|_| store.keep(globals))
+                }
                 Err(failure) => Err(failure),
             };
             match found {
@@ -132,30 +154,6 @@ pub(crate) fn warn_unreadable(view: &View) {
 /// Formats the warning about one unreadable record.
 pub(crate) fn unreadable_warning(record: &records::Violation) -> String {
     format!("warning: cannot read {}: {}", show::plain(&record.key), show::plain(&record.text))
-}
-
-/// Live work, and the number of runs and jobs.
-pub struct Live {
-    /// The view of [`live::load`]. It does not have finished runs and jobs.
-    pub view: View,
-    /// All stored runs, including completed ones.
-    pub runs: u64,
-    /// The runs that have not completed.
-    pub runs_in_progress: u64,
-    /// All stored jobs, including those that have ended.
-    pub jobs: u64,
-    /// The jobs that are not in a terminal state.
-    pub jobs_alive: u64,
-}
-
-impl Live {
-    /// Counts the live work in `view`.
-    pub fn new(view: View, &Totals { runs, jobs, .. }: &Totals) -> Result<Self, Failure> {
-        let in_progress =
-            view.all::<RunKey>()?.iter().filter(|(_, run)| run.phase != Phase::Completed).count();
-        let alive = view.all::<JobKey>()?.iter().filter(|(_, job)| !job.state.is_terminal()).count();
-        Ok(Self { view, runs, runs_in_progress: in_progress as u64, jobs, jobs_alive: alive as u64 })
-    }
 }
 
 /// Reads a scope from one replica.

@@ -94,6 +94,17 @@ impl Store {
         Ok(Self { endpoint: address.to_owned(), line: BackingOff { line: token.on(channel), timeout } })
     }
 
+    /// Keeps this connection for the command's later reads of records.
+    pub(crate) fn keep(&self, globals: &Globals) {
+        globals.pool.replica.set(globals.store_settings(), (self.endpoint.clone(), self.line.line.clone()));
+    }
+
+    /// Returns the connection that was kept last.
+    pub(crate) fn kept(globals: &Globals) -> Option<Self> {
+        let (endpoint, line) = globals.pool.replica.get(&globals.store_settings())?;
+        Some(Self { endpoint, line: BackingOff { line, timeout: globals.command_timeout } })
+    }
+
     /// Returns a client of the KV service, with raised message size limits.
     pub fn kv(&self) -> KvClient<BackingOff> {
         KvClient::new(self.line.clone())
@@ -158,20 +169,20 @@ async fn open(address: &str, globals: &Globals) -> Result<Channel, Failure> {
     let built = Endpoint::from_shared(format!("http://{authority}"))
         .and_then(|endpoint| endpoint.user_agent(etcd_api::USER_AGENT))
         .map_err(invalid)?;
-    let built = built.timeout(globals.command_timeout).tcp_nodelay(true);
-    if is_tls(address) {
-        crate::tls::seed_random(&globals.tls.connector());
-    }
+    let limit = if socket.is_some() || is_tls(address) { TLS_CONNECT_TIMEOUT } else { CONNECT_TIMEOUT };
+    let limit = limit.min(globals.command_timeout);
+    // A channel that is kept reconnects by itself, which the timeout of a call does not cover.
+    let built = built.timeout(globals.command_timeout).connect_timeout(2 * limit).tcp_nodelay(true);
     dns::prefetch([address]).await;
     let connected = if let Some(socket) = socket {
         let dialer = SocketDialer::new(socket, globals.tls.connector());
-        timeout(TLS_CONNECT_TIMEOUT.min(globals.command_timeout), built.connect_with_connector(dialer)).await
+        timeout(limit, built.connect_with_connector(dialer)).await
     } else if is_tls(address) {
         let origin = Endpoint::from_shared(address.to_owned()).map_err(invalid)?.uri().clone();
         let (built, dialer) = (built.origin(origin), TlsDialer::new(globals.tls.connector()));
-        timeout(TLS_CONNECT_TIMEOUT.min(globals.command_timeout), built.connect_with_connector(dialer)).await
+        timeout(limit, built.connect_with_connector(dialer)).await
     } else {
-        timeout(CONNECT_TIMEOUT.min(globals.command_timeout), built.connect_with_connector(TcpDialer)).await
+        timeout(limit, built.connect_with_connector(TcpDialer)).await
     };
     let unreachable = |reason: &str| Failure::unavailable(format!("cannot reach {address}: {reason}"));
     connected.map_err(|_| unreachable("timed out"))?.map_err(|error| {

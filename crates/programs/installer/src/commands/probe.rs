@@ -41,9 +41,6 @@ impl Probe {
         };
         let tls = (!self.url.starts_with("http://")).then(|| Tls::load(options)).transpose();
         let tls = tls.map_err(|error| Failure::usage(error.to_string()))?;
-        if let Some(tls) = &tls {
-            ctl_client::tls::seed_random(&tls.connector());
-        }
         let reason = match tokio::time::timeout(timeout, self.get(tls)).await {
             Ok(Ok(response)) => {
                 let status = response.split(' ').nth(1).unwrap_or_default();

@@ -121,8 +121,7 @@ impl Unfreeze {
             .load_live(
                 Scope::default().and_all::<PackageKey>().and_all::<FrozenKey>().and_all::<DeploymentKey>(),
             )
-            .await?
-            .view;
+            .await?;
         let Some((marker, frozen)) = frozen::frozen(&view)? else {
             return done(globals, &[], &[], "the cluster is not frozen: nothing to do");
         };

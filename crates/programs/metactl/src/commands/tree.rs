@@ -1,8 +1,10 @@
 //! Defines the command tree. Each command defines its own flags in its module.
 
-use std::ffi::OsString;
+use std::{collections::BTreeSet, ffi::OsString};
 
-use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand, error::ErrorKind};
+use clap::{
+    ArgMatches, Args as _, CommandFactory as _, FromArgMatches as _, Parser, Subcommand, error::ErrorKind,
+};
 use ctl_client::context::flags::GlobalFlags;
 
 use super::access::{auth, login, quota, role, secret, sso, team, token, user, whoami};
@@ -51,20 +53,9 @@ pub(crate) struct Cli {
 impl Cli {
     /// Parses a command line, and notes which values came from the environment.
     pub(crate) fn read(args: Vec<OsString>) -> Result<Self, clap::Error> {
-        let mut command = help::shorten(Self::command());
-        let matches = match command.try_get_matches_from_mut(&args) {
-            Ok(matches) => matches,
-            // The pages are laid out only when one is printed, so that other commands do not pay for it.
-            Err(error)
-                if matches!(
-                    error.kind(),
-                    ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
-                ) =>
-            {
-                let laid_out = help::lay_out(Self::command(), help::width());
-                return Err(laid_out.try_get_matches_from(args).err().unwrap_or(error));
-            }
-            Err(error) => return Err(run::explain_java_option(error, &args)),
+        let (command, matches) = match parse_with_named_branches(&args) {
+            Some(parsed) => parsed,
+            None => parse_with_whole_tree(&args)?,
         };
         crate::empty_flags::reject(&command, &matches)?;
         let mut cli = Self::from_arg_matches(&matches)?;
@@ -80,69 +71,101 @@ impl Cli {
     }
 }
 
-/// The top-level commands. Their help is the doc comment of each variant's type, and `help::groups` orders them.
-#[derive(Debug, Subcommand)]
-#[allow(missing_docs)]
-pub(crate) enum Command {
-    Put(put::Put),
-    Get(get::Get),
-    Del(del::Del),
-    Txn(txn::TxnCommand),
-    Watch(watch::Watch),
-    #[command(subcommand)]
-    Lease(lease::Lease),
-    #[command(subcommand)]
-    Member(member::Member),
-    #[command(subcommand)]
-    Endpoint(endpoint::Endpoint),
-    MoveLeader(move_leader::MoveLeader),
-    Compact(compact::Compact),
-    Defrag(defrag::Defrag),
-    #[command(subcommand)]
-    Alarm(alarm::Alarm),
-    #[command(subcommand)]
-    Auth(auth::Auth),
-    #[command(subcommand)]
-    User(user::User),
-    #[command(subcommand)]
-    Role(role::Role),
-    #[command(subcommand)]
-    Token(token::Token),
-    Whoami(whoami::WhoAmI),
-    Login(login::Login),
-    Logout(login::Logout),
-    #[command(subcommand)]
-    Team(team::Team),
-    #[command(subcommand)]
-    Sso(sso::Sso),
-    #[command(subcommand)]
-    Backup(backup::Backup),
-    #[command(subcommand)]
-    Snapshot(snapshot::Snapshot),
-    Mirror(mirror::Mirror),
-    #[command(subcommand)]
-    Icp(icp::Icp),
-    #[command(subcommand)]
-    Run(run::Run),
-    #[command(subcommand)]
-    Job(job::Job),
-    #[command(subcommand)]
-    Deployment(deployment::Deployment),
-    #[command(subcommand)]
-    Schedule(schedule::Schedule),
-    Apply(apply::Apply),
-    #[command(subcommand)]
-    Jar(jar::Jar),
-    #[command(subcommand)]
-    Node(node::Node),
-    #[command(subcommand)]
-    Secret(secret::Secret),
-    #[command(subcommand)]
-    Quota(quota::Quota),
-    #[command(subcommand)]
-    Cluster(cluster::Cluster),
-    Doctor(doctor::Doctor),
-    Completion(completion::Completion),
+/// Builds only the top-level commands that a word of `args` names, because the whole tree takes longer to build than
+/// most commands take to run. Returns `None` for an error or a request for help, which need the whole tree.
+fn parse_with_named_branches(args: &[OsString]) -> Option<(clap::Command, ArgMatches)> {
+    let words: BTreeSet<&str> = args.iter().filter_map(|word| word.to_str()).collect();
+    let root = clap::Command::new("metactl").subcommand_required(true).disable_help_subcommand(true);
+    let mut root = GlobalFlags::augment_args(root).subcommands(words.into_iter().filter_map(branch));
+    let matches = root.try_get_matches_from_mut(args).ok()?;
+    Some((root, matches))
+}
+
+fn parse_with_whole_tree(args: &[OsString]) -> Result<(clap::Command, ArgMatches), clap::Error> {
+    let mut root = help::shorten(Cli::command());
+    match root.try_get_matches_from_mut(args) {
+        Ok(matches) => Ok((root, matches)),
+        // The pages are laid out only when one is printed.
+        Err(error)
+            if matches!(
+                error.kind(),
+                ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
+            ) =>
+        {
+            let laid_out = help::lay_out(Cli::command(), help::width());
+            Err(laid_out.try_get_matches_from(args).err().unwrap_or(error))
+        }
+        Err(error) => Err(run::explain_java_option(error, args)),
+    }
+}
+
+/// Defines [`Command`] and [`branch`] from one list. `subcommand` marks a command that has subcommands.
+macro_rules! top_level {
+    (@augment $command:ident, $type:ty) => {
+        <$type as clap::Args>::augment_args($command)
+    };
+    (@augment $command:ident, $type:ty, subcommand) => {
+        <$type as Subcommand>::augment_subcommands($command.subcommand_required(true))
+    };
+    ($($name:literal => $variant:ident($type:ty) $($nested:ident)?,)*) => {
+        /// The top-level commands. Their help is the doc comment of each variant's type, and `help::groups` orders them.
+        #[derive(Debug, Subcommand)]
+        #[allow(missing_docs)]
+        pub(crate) enum Command {
+            $($(#[command($nested)])? $variant($type),)*
+        }
+
+        /// Builds the top-level command with this name, without the others.
+        fn branch(name: &str) -> Option<clap::Command> {
+            match name {
+                $($name => {
+                    let command = clap::Command::new($name);
+                    Some(top_level!(@augment command, $type $(, $nested)?))
+                })*
+                _ => None,
+            }
+        }
+    };
+}
+
+top_level! {
+    "put" => Put(put::Put),
+    "get" => Get(get::Get),
+    "del" => Del(del::Del),
+    "txn" => Txn(txn::TxnCommand),
+    "watch" => Watch(watch::Watch),
+    "lease" => Lease(lease::Lease) subcommand,
+    "member" => Member(member::Member) subcommand,
+    "endpoint" => Endpoint(endpoint::Endpoint) subcommand,
+    "move-leader" => MoveLeader(move_leader::MoveLeader),
+    "compact" => Compact(compact::Compact),
+    "defrag" => Defrag(defrag::Defrag),
+    "alarm" => Alarm(alarm::Alarm) subcommand,
+    "auth" => Auth(auth::Auth) subcommand,
+    "user" => User(user::User) subcommand,
+    "role" => Role(role::Role) subcommand,
+    "token" => Token(token::Token) subcommand,
+    "whoami" => Whoami(whoami::WhoAmI),
+    "login" => Login(login::Login),
+    "logout" => Logout(login::Logout),
+    "team" => Team(team::Team) subcommand,
+    "sso" => Sso(sso::Sso) subcommand,
+    "backup" => Backup(backup::Backup) subcommand,
+    "snapshot" => Snapshot(snapshot::Snapshot) subcommand,
+    "mirror" => Mirror(mirror::Mirror),
+    "icp" => Icp(icp::Icp) subcommand,
+    "run" => Run(run::Run) subcommand,
+    "job" => Job(job::Job) subcommand,
+    "deployment" => Deployment(deployment::Deployment) subcommand,
+    "schedule" => Schedule(schedule::Schedule) subcommand,
+    "apply" => Apply(apply::Apply),
+    "jar" => Jar(jar::Jar) subcommand,
+    "node" => Node(node::Node) subcommand,
+    "secret" => Secret(secret::Secret) subcommand,
+    "quota" => Quota(quota::Quota) subcommand,
+    "cluster" => Cluster(cluster::Cluster) subcommand,
+    "doctor" => Doctor(doctor::Doctor),
+    "completion" => Completion(completion::Completion),
 }
 
 #[cfg(test)]
@@ -152,6 +175,32 @@ mod tests {
     #[test]
     fn the_tree_is_consistent() {
         Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn each_branch_is_the_same_as_in_the_whole_tree() {
+        let help = |command: clap::Command| {
+            let mut root = GlobalFlags::augment_args(clap::Command::new("metactl")).subcommand(command);
+            root.build();
+            root.get_subcommands_mut().next().unwrap().render_long_help().to_string()
+        };
+        for whole in Cli::command().get_subcommands() {
+            assert_eq!(help(branch(whole.get_name()).unwrap()), help(whole.clone()));
+        }
+    }
+
+    #[test]
+    fn a_valid_command_line_builds_only_the_commands_that_it_names() {
+        let built = |line: &str| {
+            let (root, matches) =
+                parse_with_named_branches(&Vec::from_iter(line.split(' ').map(OsString::from)))?;
+            Some((matches.subcommand_name()?.to_owned(), root.get_subcommands().count()))
+        };
+        assert_eq!(built("metactl get a"), Some(("get".to_owned(), 1)));
+        assert_eq!(built("metactl --team run job list -o json"), Some(("job".to_owned(), 2)));
+        for line in ["metactl", "metactl --version", "metactl get --help", "metactl run", "metactl gett a"] {
+            assert_eq!(built(line), None, "{line}");
+        }
     }
 
     #[test]

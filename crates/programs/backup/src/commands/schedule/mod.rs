@@ -138,7 +138,7 @@ impl Schedule {
     ) -> Result<Result<(), Failure>, Failure> {
         let outcome = async {
             // New clients use renewed certificates, and rotated keys of S3 and of the recipients.
-            let globals = Globals { rest: Arc::default(), ..globals.clone() };
+            let globals = Globals { pool: Arc::default(), ..globals.clone() };
             let (location, recipients) = self.save.target.load(shutdown)?;
             let mut writer = Writer::open(&location, recipients)?;
             let (path, index) = self.save.save(&globals, &mut writer, true).await?;

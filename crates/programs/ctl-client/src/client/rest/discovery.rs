@@ -1,6 +1,10 @@
 //! Chooses the dispatchers to call: those that are configured, or else the live ones that the store lists.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use futures_util::future::{join_all, select_ok};
 use kv_client::{Stored, TypedKey as _};
@@ -14,14 +18,18 @@ use records::{
 use super::{Dispatchers, proxy};
 use crate::{
     address::{protects_token, without_scheme},
-    cli::{Connections, Globals},
+    cli::Globals,
     client::{Client, RawStore, load_from},
     exit::Failure,
+    pool::Connections,
     store::Store,
 };
 
 /// Timeout for connecting to a dispatcher. It is doubled for TLS.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long the registered dispatchers are used before they are read again.
+const DISCOVERY_MAX_AGE: Duration = Duration::from_secs(2);
 
 const NO_DISPATCHER: &str = "no dispatcher is alive: start one with systemctl start metastore-dispatcher, or with metastored dispatcher";
 
@@ -94,7 +102,7 @@ impl Client<'_> {
 }
 
 impl Dispatchers {
-    /// Returns the dispatchers of the flags, the variables or the context. All callers share their connections.
+    /// Returns the dispatchers of the flags, the variables or the context.
     pub(crate) fn configured(globals: &Globals) -> Result<Self, Failure> {
         let exposed = globals.dispatchers.iter().find(|url| globals.token.is_some() && !protects_token(url));
         if let Some(url) = exposed {
@@ -102,21 +110,16 @@ impl Dispatchers {
                 "refusing to send a token over plain HTTP to {url}: use https://, or a tunnel on localhost"
             )));
         }
-        let urls = globals.dispatchers.clone();
-        if let Some(shared) = globals.rest.get() {
-            return Ok(Self::over(shared.clone(), globals, urls));
-        }
-        let created = Self::connect(globals, &urls)?;
-        Ok(Self::over(globals.rest.get_or_init(|| created).clone(), globals, urls))
+        Self::new(globals, globals.dispatchers.clone())
     }
 
+    /// Uses the connections of the previous call, if that had the same URLs.
     pub(super) fn new(globals: &Globals, urls: Vec<String>) -> Result<Self, Failure> {
-        Ok(Self::over(Self::connect(globals, &urls)?, globals, urls))
-    }
-
-    fn over(Connections { http, first }: Connections, globals: &Globals, urls: Vec<String>) -> Self {
+        let settings = (urls.clone(), globals.token.is_some());
+        let Connections { http, first } =
+            globals.pool.rest.get_or_create(settings, || Self::connect(globals, &urls))?;
         let Globals { token, has_session, team, tls, .. } = globals;
-        Self {
+        Ok(Self {
             urls,
             first,
             http,
@@ -128,14 +131,11 @@ impl Dispatchers {
             retries: globals.retries,
             command_timeout: globals.command_timeout,
             upload: None,
-        }
+        })
     }
 
     fn connect(globals: &Globals, urls: &[String]) -> Result<Connections, Failure> {
         let uses_tls = urls.iter().any(|url| url.starts_with("https://"));
-        if uses_tls {
-            crate::tls::seed_random(&globals.tls.connector());
-        }
         let http = reqwest::Client::builder()
             .connect_timeout(if uses_tls { 2 * CONNECT_TIMEOUT } else { CONNECT_TIMEOUT })
             .dns_resolver(connections::dns::HttpResolver)
@@ -154,7 +154,7 @@ async fn live(
     is_upgraded: impl Fn(&Node) -> bool,
 ) -> Result<(Vec<String>, Vec<String>), Failure> {
     let (mut upgraded, mut others) = (Vec::new(), Vec::new());
-    for (_, node) in globals.client().load(Scope::nodes()).await?.all::<NodeKey>()? {
+    for node in registered(globals).await? {
         if is_upgraded(&node) { &mut upgraded } else { &mut others }.extend(url_of(globals, &node));
     }
     if upgraded.is_empty()
@@ -167,6 +167,22 @@ async fn live(
         }
     }
     Ok((upgraded, others))
+}
+
+/// Returns the records of the live dispatchers. If there are some, they are up to [`DISCOVERY_MAX_AGE`] old.
+async fn registered(globals: &Globals) -> Result<Vec<Node>, Failure> {
+    let addresses = [globals.endpoints.as_slice(), globals.dispatchers.as_slice()].concat();
+    if let Some((read_at, nodes)) = globals.pool.registered.get(&addresses)
+        && !nodes.is_empty()
+        && read_at.elapsed() < DISCOVERY_MAX_AGE
+    {
+        return Ok(nodes);
+    }
+    let all = globals.client().load(Scope::nodes()).await?.all::<NodeKey>()?;
+    let nodes: Vec<Node> =
+        all.into_iter().map(|(_, node)| node.value).filter(|node| node.rest_url().is_some()).collect();
+    globals.pool.registered.set(addresses, (Instant::now(), nodes.clone()));
+    Ok(nodes)
 }
 
 /// Returns the dispatchers of a frozen cluster. They serve, so that rights can be withdrawn, but cannot register.

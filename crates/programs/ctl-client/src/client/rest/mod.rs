@@ -85,6 +85,12 @@ impl Dispatchers {
         })
     }
 
+    /// Returns a client of the first dispatcher, for a read that the store can also serve. It neither retries nor accepts
+    /// stale records.
+    pub(super) fn one_try(&self) -> Option<Self> {
+        self.each().next().map(|(_, one)| Self { staleness: None, ..one })
+    }
+
     /// Returns a client that abandons an attempt once `sent` stands still, because an upload has no timeout of its own.
     pub(super) fn uploading(&self, sent: Sent) -> Self {
         Self { upload: Some(sent), ..self.clone() }

@@ -9,7 +9,6 @@ use records::{
     jobs::JobIdPrefix,
     keys::encode_value,
     listing::{ExportedPage, Page, Query},
-    live::Totals,
 };
 use reqwest::Method;
 use rest_types::{MatchingJobIds, RecordChanges};
@@ -29,16 +28,12 @@ impl Dispatchers {
     }
 
     /// Reads live work and the records of `extra`, at one revision.
-    pub(crate) async fn read_live(
-        &self,
-        extra: &Scope,
-        timeout: Duration,
-    ) -> Result<(View, Totals), Failure> {
+    pub(crate) async fn read_live(&self, extra: &Scope, timeout: Duration) -> Result<View, Failure> {
         let mut path = format!("{RECORDS}/live");
         if !extra.ranges().is_empty() {
             path = format!("{path}?select={}", encode_value(&selection(extra)));
         }
-        Ok(self.export::<LiveExport>(&path, timeout).await?.into_parts(extra.clone()))
+        Ok(self.export::<LiveExport>(&path, timeout).await?.into_view(extra.clone()))
     }
 
     /// Reads the JSON body of `path`, a route under `/records`.

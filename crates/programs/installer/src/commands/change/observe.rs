@@ -129,7 +129,7 @@ impl Cluster {
         let others: Vec<_> = globals.endpoints.iter().filter(|it| !endpoints.contains(it)).cloned().collect();
         endpoints.extend(others);
         // The dispatchers are discovered again, for the same reason.
-        (globals.endpoints, globals.dispatchers, globals.rest) = (endpoints, Vec::new(), Arc::default());
+        (globals.endpoints, globals.dispatchers, globals.pool) = (endpoints, Vec::new(), Arc::default());
         let nodes = globals.client().nodes(true).await?;
         let nodes: BTreeMap<_, _> = nodes.into_iter().map(|row| (row.node.clone(), Node::of(row))).collect();
         let is_frozen =

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, io};
 use clap::Args;
 use ctl_client::{
     cli::Globals,
-    client::{Clocks, Live, RawStore, load_from, members::Members, quorum::Census},
+    client::{Clocks, RawStore, load_from, members::Members, quorum::Census},
     exit::{CommandResult, DEGRADED, Failure, OK, UNAVAILABLE},
     show::{self, Table, Tone},
 };
@@ -17,7 +17,6 @@ use records::{
     frozen::reject_if_frozen,
     health::{self, Alarm, ClusterHealth, ClusterVerdict, Observed, Quorum},
     keys::{DeploymentKey, NodeKey, PackageKey},
-    live,
     record::PackageState,
 };
 use rest_types::{DeploymentRow, FlinkClusterRow, FlinkClusters};
@@ -68,18 +67,19 @@ impl Status {
             }
             members => members?,
         };
-        let live = match globals.client().load_live(health::scope()).await {
+        let view = match globals.client().load(health::scope()).await {
             // A CORRUPT alarm makes the store reject reads. It still lists its members and alarms.
             Err(failure) if failure.code == UNAVAILABLE => {
                 return without_reads(globals, failure, alarms(&members).await.unwrap_or_default()).await;
             }
-            live => live?,
+            view => view?,
         };
-        let (census, alarms) = (Census::take(globals).await?, alarms(&members).await?);
+        let (census, alarms) =
+            (Census::of_members(globals, members.all.clone()).await, alarms(&members).await?);
         let clocks = globals.client().clocks().await;
         self.show(
             globals,
-            &Page::collect(globals, &RawStore::Replica(members.store), census, alarms, clocks, &live).await?,
+            &Page::collect(globals, &RawStore::Replica(members.store), census, alarms, clocks, &view).await?,
         )
     }
 
@@ -147,8 +147,8 @@ impl Page {
         let kind = |name| pb::AlarmType::from_str_name(name).unwrap_or_default();
         let alarms =
             found.alarms.iter().map(|alarm| named(&members, alarm.member, kind(&alarm.kind))).collect();
-        let live = Live::new(live::load(&store, health::scope()).await?, &live::totals(&store).await?)?;
-        Self::collect(globals, &store, census, alarms, Ok(clocks), &live).await
+        let view = load_from(&store, health::scope()).await?;
+        Self::collect(globals, &store, census, alarms, Ok(clocks), &view).await
     }
 
     async fn collect(
@@ -157,9 +157,8 @@ impl Page {
         census: Census,
         alarms: Vec<(Alarm, String)>,
         clocks: Result<Clocks, Failure>,
-        live: &Live,
+        view: &View,
     ) -> Result<Self, Failure> {
-        let view = &live.view;
         let (quorum, mut observed) = (census.verdict(true), observed(&census, true, alarms));
         let security = Summary::collect(globals, store, &census, view).await?;
         let mut warnings = Vec::new();
@@ -191,7 +190,7 @@ impl Page {
             reconcilers,
             flink: flink(view)?,
             flink_clusters: flink_clusters(store).await,
-            counts: counts(live)?,
+            counts: counts(globals, view).await?,
             unhealthy: unhealthy_deployments(globals, store, view).await,
             security,
             versions: versions(&census, view)?,
@@ -363,18 +362,19 @@ fn named(members: &[pb::Member], id: u64, kind: pb::AlarmType) -> (Alarm, String
     (kind, member.map_or_else(|| format!("{id:x}"), |member| member.name.clone()))
 }
 
-fn counts(live: &Live) -> Result<Value, Failure> {
-    let nodes = live.view.all::<NodeKey>()?;
-    let packages = live.view.all::<PackageKey>()?;
+async fn counts(globals: &Globals, view: &View) -> Result<Value, Failure> {
+    let work = globals.client().count_work().await?;
+    let nodes = view.all::<NodeKey>()?;
+    let packages = view.all::<PackageKey>()?;
     Ok(json!({
         "dispatchers": nodes.iter().filter(|(_, node)| node.is_dispatcher()).count(),
         "server nodes": nodes.iter().filter(|(_, node)| node.runs_jobs()).count(),
         "packages": packages.len(),
         "packages ready": packages.iter().filter(|(_, package)| package.state == PackageState::Ready).count(),
-        "runs": live.runs,
-        "runs in progress": live.runs_in_progress,
-        "jobs": live.jobs,
-        "jobs alive": live.jobs_alive,
+        "runs": work.totals.runs,
+        "runs in progress": work.runs_in_progress,
+        "jobs": work.totals.jobs,
+        "jobs alive": work.active_jobs,
     }))
 }
 

@@ -16,6 +16,7 @@ use ctl_client::{
 use etcd_api::{convert::range_request_to_wire, pb::etcdserverpb as pb, socket_url::preferred_url};
 use futures_util::future::join_all;
 use kv_types::RangeRequest;
+use retry_policy::Policy;
 use serde_json::{Value, json};
 
 const EXAMPLES: &str = "Examples:
@@ -27,8 +28,8 @@ const EXAMPLES: &str = "Examples:
 Exits 3 if any endpoint does not respond. health then prints a verdict on the cluster: degraded (it still has a
 quorum), no quorum, unavailable (a majority responds but does not serve) or unreachable.";
 
-/// Interval between health checks with `--wait`.
-const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// The intervals between health checks with `--wait`.
+const CHECKS: Policy = Policy::new(Duration::from_millis(20), Duration::from_millis(200));
 
 /// Query individual replicas for their status, health or keyspace hash.
 #[derive(Debug, Subcommand)]
@@ -160,7 +161,7 @@ struct EndpointHealth {
 }
 
 async fn health(globals: &Globals, replicas: &Replicas, wait: Duration) -> CommandResult {
-    let deadline = Instant::now() + wait;
+    let (deadline, mut backoff) = (Instant::now() + wait, CHECKS.start());
     let all = loop {
         // The member list is read again each time, because the replica that served it may be the one that is down.
         let found = check_health(globals, replicas).await;
@@ -168,7 +169,7 @@ async fn health(globals: &Globals, replicas: &Replicas, wait: Duration) -> Comma
         if is_healthy || Instant::now() >= deadline {
             break found?;
         }
-        tokio::time::sleep(RETRY_INTERVAL).await;
+        tokio::time::sleep(backoff.next_delay()).await;
     };
     let (verdict, problem) = verdict(globals, &all).await;
     let took = |one: &EndpointHealth| format!("{:.1}ms", one.took.as_secs_f64() * 1000.0);

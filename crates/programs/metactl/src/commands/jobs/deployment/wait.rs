@@ -10,9 +10,10 @@ use ctl_client::{
 };
 use records::deployments::Status;
 use rest_types::{DeploymentDetails, GenerationResult};
+use retry_policy::Policy;
 use tokio::sync::Semaphore;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const POLLS: Policy = Policy::new(Duration::from_millis(10), Duration::from_millis(300));
 /// Several waits poll less often, by up to this factor.
 const MAX_SLOWDOWN: usize = 20;
 /// How long a wait continues while no dispatcher responds.
@@ -99,7 +100,7 @@ impl Wait {
             return Ok(OK);
         }
         let (started, mut responded, mut shown) = (Instant::now(), Instant::now(), String::new());
-        let mut known_event = None;
+        let (mut known_event, mut backoff) = (None, POLLS.start());
         let prefix = if waits > 1 { format!("{name}: ") } else { String::new() };
         while self.timeout.is_none_or(|timeout| started.elapsed() < timeout) {
             let permit = REQUESTS.acquire().await;
@@ -128,7 +129,7 @@ impl Wait {
                     }
                 }
             }
-            tokio::time::sleep(POLL_INTERVAL * waits.clamp(1, MAX_SLOWDOWN) as u32).await;
+            tokio::time::sleep(backoff.next_delay() * waits.clamp(1, MAX_SLOWDOWN) as u32).await;
         }
         Err(Failure::unavailable(format!("timed out waiting for deployment {name}, which goes on")))
     }

@@ -9,10 +9,11 @@ use ctl_client::{
     show,
 };
 use records::record::BackfillProgress;
+use retry_policy::Policy;
 
 use super::{Action, Name, Range, act, flag, with_check};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const POLLS: Policy = Policy::new(Duration::from_millis(10), Duration::from_millis(500));
 
 #[derive(Debug, Args)]
 pub(crate) struct Backfill {
@@ -85,7 +86,7 @@ async fn wait(
     name: &str,
     started: &BackfillProgress,
 ) -> Result<BackfillProgress, Failure> {
-    let (mut told, mut has_outage) = (None, false);
+    let (mut told, mut has_outage, mut backoff) = (None, false, POLLS.start());
     loop {
         let details = match globals.client().schedule(name).await {
             // The backfill goes on, or resumes, without this command.
@@ -93,7 +94,7 @@ async fn wait(
                 if !std::mem::replace(&mut has_outage, true) {
                     eprintln!("warning: the cluster does not respond; still waiting for the backfill");
                 }
-                tokio::time::sleep(POLL_INTERVAL).await;
+                tokio::time::sleep(backoff.next_delay()).await;
                 continue;
             }
             read => read.map_err(with_check(name))?,
@@ -109,7 +110,7 @@ async fn wait(
             eprintln!("warning: {}", show::plain(problem));
         }
         (told, has_outage) = (problem, false);
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 
