@@ -10,6 +10,9 @@ const CPU_MILLIS: &str = "JOB_GUARD_CPU_MILLIS";
 const SECRET_PREFIX: &str = "JOB_GUARD_SECRET_";
 /// These variables are numbered, and have the chunks of [`Extras::hidden`].
 const HIDDEN_PREFIX: &str = "JOB_GUARD_HIDDEN_";
+/// The allocator's settings for the guard. It allocates little, so arenas and caches for its threads would only add a fifth
+/// to its page faults.
+pub(super) const ALLOCATOR: (&str, &str) = ("_RJEM_MALLOC_CONF", "narenas:1,tcache:false");
 /// Linux passes at most 128 KiB in one variable, and a character has up to four bytes.
 const CHUNK_CHARS: usize = 30_000;
 
@@ -38,7 +41,8 @@ impl Extras {
         let chunks = Vec::from_iter(characters.chunks(CHUNK_CHARS).map(String::from_iter));
         let hidden =
             chunks.into_iter().enumerate().map(|(at, chunk)| (format!("{HIDDEN_PREFIX}{at}"), chunk));
-        secrets.chain(hidden).chain(self.cpu_millis.map(|millis| (CPU_MILLIS.to_owned(), millis.to_string())))
+        let cpus = self.cpu_millis.map(|millis| (CPU_MILLIS.to_owned(), millis.to_string()));
+        secrets.chain(hidden).chain(cpus).chain([(ALLOCATOR.0.to_owned(), ALLOCATOR.1.to_owned())])
     }
 }
 

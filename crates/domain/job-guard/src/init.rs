@@ -187,7 +187,8 @@ fn spawn(spec: &Spec, sandbox: Option<&Plan>, ends: &Ends, limited: Limited) -> 
     let copy = |fd: &OwnedFd| fd.try_clone().map(Stdio::from).map_err(|e| e.to_string());
     let mut command = Command::new(&spec.program);
     command.args(&spec.args).current_dir(&spec.current_dir);
-    command.env_remove(SOFT_OPEN_FILES_ENV).env_remove(ISOLATION_ENV).env_remove(SANDBOX_ENV).envs(&spec.env);
+    command.env_remove(SOFT_OPEN_FILES_ENV).env_remove(ISOLATION_ENV).env_remove(SANDBOX_ENV);
+    command.env_remove(extras::ALLOCATOR.0).envs(&spec.env);
     extras::pass_on(&mut command);
     command.stdin(Stdio::null()).stdout(copy(&ends.stdout)?).stderr(copy(&ends.stderr)?);
     let (parent, limits) = (getpid(), spec.limits.not_enforced_by(limited));

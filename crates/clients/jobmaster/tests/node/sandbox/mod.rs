@@ -37,7 +37,7 @@ const ALWAYS_ALLOWED: [&str; 5] = [
 /// Commands that must fail at every level of the sandbox.
 const ALWAYS_DENIED: [&str; 3] = [SEE_NODES_SECRETS, SEE_GUARDS_VARIABLES, SEE_INHERITED_DESCRIPTOR];
 const SEE_NODES_SECRETS: &str = "env | grep sesame";
-const SEE_GUARDS_VARIABLES: &str = "env | grep JOB_GUARD";
+const SEE_GUARDS_VARIABLES: &str = "env | grep -e JOB_GUARD -e _RJEM_";
 const SEE_INHERITED_DESCRIPTOR: &str = "[ -e /proc/self/fd/$INHERITED ]";
 
 /// Returns shell assignments of the node's process id, and of a descriptor that must not leak into jobs.
