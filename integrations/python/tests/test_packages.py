@@ -55,6 +55,27 @@ def test_a_file_that_changes_during_the_upload_rolls_the_create_back(connect, cl
     until(lambda: name not in {package.name for package in client.packages.list()}, limit=50)
 
 
+@pytest.mark.parametrize(("has_batches", "expected"), [(True, 2), (False, 1 + 20)])
+def test_small_files_share_a_request_if_the_server_has_the_route(
+    connect, cluster, tmp_path, monkeypatch, has_batches, expected
+):
+    monkeypatch.setattr(packages, "_BATCH_FILES", 10)
+    for number in range(20):
+        (tmp_path / str(number)).write_text(unique())
+    uploads = []
+
+    def respond(request):
+        if "/files" in request.path:
+            uploads.append(request.path)
+        if "/files?" in request.path and not has_batches:
+            request.path = request.path.replace("/files?", "/unknown?")
+        return forward(request, cluster)
+
+    with serving(respond) as (url, _):
+        assert connect(url).packages.create(unique(), "1.0.0", tmp_path).files == 20
+    assert len(uploads) == expected
+
+
 def test_what_a_package_cannot_have_is_rejected(client, tree):
     with pytest.raises(metastore.InvalidRequestError):
         client.packages.create(unique(), "1.0.0", tree / "empty/nested")

@@ -1,4 +1,5 @@
-//! Checks the text of files: their length, module comments, markers of unfinished work, and held tokio `watch::Ref`s.
+//! Checks the text of files: their length, module comments, markers of unfinished work, held tokio `watch::Ref`s, and
+//! files that are streamed in small chunks.
 
 use crate::tools;
 
@@ -11,6 +12,9 @@ const LEFTOVERS: &[&str] =
 
 /// A `let` that ends like this holds a `watch::Ref`, unless it copies the value out with `= *`.
 const HELD_BORROWS: &[&str] = &[".borrow();", ".borrow_and_update();"];
+
+/// These stream a file in chunks of 4 KiB, each of which costs a hop between threads.
+const SMALL_CHUNKS: &[&str] = &["ReaderStream::new", "Part::file("];
 
 pub(crate) fn check(files: &[String]) -> anyhow::Result<Vec<String>> {
     let mut violations = Vec::new();
@@ -42,6 +46,16 @@ fn check_rust(file: &str, text: &str, violations: &mut Vec<String>) {
     if file.starts_with("crates/") {
         check_held_borrows(file, text, violations);
     }
+    if file.starts_with("crates/") && !file.contains("/tests/") {
+        for call in SMALL_CHUNKS {
+            if let Some(line) = text.lines().position(|line| line.contains(call)) {
+                violations.push(format!(
+                    "{file}:{}: {call} reads 4 KiB at a time; use package_files::read_chunks",
+                    line + 1
+                ));
+            }
+        }
+    }
 }
 
 /// Rejects a `watch::Ref` in a variable: a second `borrow()` deadlocks if a sender is waiting.
@@ -69,6 +83,14 @@ mod tests {
         check_rust("bad.rs", &format!("fn main() {{}}\n{}", "\n".repeat(MAX_RUST_LINES)), &mut found);
         check_rust("left.rs", &format!("//! Left.\nfn f() {{ {}); }}\n", LEFTOVERS[0]), &mut found);
         assert_eq!(found.len(), 3, "expected a long file, no module comment and a leftover: {found:?}");
+    }
+
+    #[test]
+    fn a_file_that_is_streamed_in_small_chunks_is_reported() {
+        let (source, mut found) = ("//! Doc.\nlet chunks = ReaderStream::new(file);\n", Vec::new());
+        check_rust("crates/a/tests/good.rs", source, &mut found);
+        check_rust("crates/a/src/bad.rs", source, &mut found);
+        assert!(matches!(&found[..], [only] if only.starts_with("crates/a/src/bad.rs:2")), "{found:?}");
     }
 
     #[test]

@@ -3,12 +3,15 @@
 //! The bytes are appended to the operation's partial files. The fetch or the resumed upload that follows continues from
 //! there, and verifies each whole file.
 
+use std::collections::HashSet;
 use std::path::PathBuf;
 
+use client_runtime::blocking::blocking;
 use client_runtime::session::ActiveSession;
-use package_files::fetch::download_received;
+use package_files::batch::{self, Batch};
+use package_files::fetch::{download_batch, download_received};
 use package_files::peer::Peer;
-use package_files::{FileEntry, Manifest, PackageStore, StoreError};
+use package_files::{FileEntry, Manifest, PackageStore, PartWriter, StoreError};
 use records::keys::{NodeKey, PackageKey};
 use records::packages::standby;
 use records::record::{NodeRef, Package, PackageRef, PackageState};
@@ -56,7 +59,8 @@ pub(crate) async fn follow_upload(
     let (manifest, id) = (manifest_of(node, session, &found).await?, op.clone());
     let bytes = lacking_bytes(node, op, &manifest).await;
     check_reserve(node, found.origin, bytes).await.map_err(CopyError::from)?;
-    let parts = node.on_disk(move |store| parts_of(store, &id, &manifest)).await.map_err(CopyError::from)?;
+    let mut parts =
+        node.on_disk(move |store| parts_of(store, &id, &manifest)).await.map_err(CopyError::from)?;
     let (stop, _watching) = when_superseded(node, package_id, &found);
     let (mut views, key) = (node.views.clone(), PackageKey::new(package_id));
     let is_announced = |view: &View| {
@@ -65,7 +69,7 @@ pub(crate) async fn follow_upload(
     };
     let coordinator = node.fetcher.downloads().until(stop.clone()).at(address);
     while !stop.is_cancelled() {
-        copy_new_bytes(&coordinator, op, &parts).await.map_err(CopyError::from)?;
+        copy_new_bytes(&coordinator, op, &mut parts).await.map_err(CopyError::from)?;
         let announced = async { views.wait_for(is_announced).await.is_ok() };
         if stop
             .run_until_cancelled(timeout(STANDBY_POLL, announced))
@@ -79,6 +83,7 @@ pub(crate) async fn follow_upload(
 }
 
 /// A file that this node lacks.
+#[derive(Clone)]
 struct Part {
     /// The file's position in the manifest.
     index: usize,
@@ -93,14 +98,41 @@ fn parts_of(store: &PackageStore, op: &str, manifest: &Manifest) -> Result<Vec<P
     Ok(lacking.map(|(index, file)| Part { index, file: file.clone(), path: staging.part(file) }).collect())
 }
 
-/// Runs one round. The coordinator's errors are ignored: its upload may not be open yet.
-async fn copy_new_bytes(coordinator: &Peer, op: &str, parts: &[Part]) -> Result<(), StoreError> {
+/// Runs one round, and removes the parts that it has completed. The coordinator's errors are ignored: its upload may not be
+/// open yet.
+async fn copy_new_bytes(coordinator: &Peer, op: &str, parts: &mut Vec<Part>) -> Result<(), StoreError> {
     let received = coordinator.received(op).await.unwrap_or_default();
-    for Part { index, file, path } in parts {
-        let available = received.get(*index).copied().unwrap_or(0);
-        if available > 0 && !download_received(coordinator, op, file, available, path).await? {
-            break;
+    let available = |part: &Part| received.get(part.index).copied().unwrap_or(0);
+    let started: Vec<Part> = parts.iter().filter(|part| available(part) > 0).cloned().collect();
+    let (mut batch_sources, mut completed) = (vec![coordinator.clone()], HashSet::new());
+    // A batch has only complete files.
+    let size_of = |part: &Part| if available(part) == part.file.size { part.file.size } else { u64::MAX };
+    'round: for group in batch::groups(&started, size_of) {
+        let files: Vec<FileEntry> = group.iter().map(|part| part.file.clone()).collect();
+        let (batch, targets) = (download_batch(&mut batch_sources, &files).await, group.to_vec());
+        completed.extend(blocking(move || write_batch(&batch, &targets)).await?);
+        for part in group {
+            if completed.contains(&part.index) {
+                continue;
+            }
+            if !download_received(coordinator, op, &part.file, available(part), &part.path).await? {
+                break 'round;
+            }
+            completed.extend((available(part) == part.file.size).then_some(part.index));
         }
     }
+    parts.retain(|part| !completed.contains(&part.index));
     Ok(())
+}
+
+/// Writes the parts that the batch has, and returns their positions in the manifest.
+fn write_batch(batch: &Batch, parts: &[Part]) -> Result<Vec<usize>, StoreError> {
+    let mut written = Vec::new();
+    for Part { index, file, path } in parts {
+        if let Some(content) = batch.get(&file.blake3, file.size) {
+            PartWriter::replace(path, content)?;
+            written.push(*index);
+        }
+    }
+    Ok(written)
 }

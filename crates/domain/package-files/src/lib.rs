@@ -11,9 +11,10 @@
 //!
 //! `op` is the id of the operation that created a package.
 //!
-//! Each file is hashed while it is written, synced, and linked into `blobs`. One rename publishes a package, after all
-//! its files and its descriptor are durable. One rename into `trash` removes it. After a crash between any two steps,
-//! the sweep at startup recognises the leftovers by their descriptor or marker, and touches nothing that has neither.
+//! Each file is hashed and linked into `blobs` as it arrives, and the files are synced together. One rename publishes a
+//! package, after all its files and its descriptor are durable. One rename into `trash` removes it. After a crash between
+//! any two steps, the sweep at startup recognises the leftovers by their descriptor or marker, and touches nothing that has
+//! neither. A power cut can leave the blob of an unpublished file incomplete, so every user of a blob verifies it.
 //!
 //! A blob with a link count of 1 belongs to no package and may be deleted at any time. To use a blob, link it first
 //! and read it afterwards. An executable file has its own inode, because hard links share their mode. It is served from
@@ -33,6 +34,7 @@ pub use adopt::Disposal;
 pub use adopt::inspect::{Finding, InspectError, Inspection};
 pub use disk::descriptor::Descriptor;
 pub use disk::layout::{Layout, check_id};
+pub use disk::sync_queue::SyncQueue;
 pub use package::digest::Digest;
 pub use package::error::StoreError;
 pub use package::manifest::{FileEntry, Manifest};
@@ -42,8 +44,9 @@ pub use store::staging::{FileWriter, PartWriter, Sealed, Staging};
 pub use store::sweep::SweepReport;
 pub use store::verify::{FileState, VerifyReport};
 pub use store::{DiskState, OnDisk, PackageStore, StoreOptions};
+pub use transfer::chunks::{ChunkWriter, read_chunks};
 pub use transfer::fetch::{FetchError, FetchRequest, Fetcher};
-pub use transfer::{fetch, peer, transport};
+pub use transfer::{batch, fetch, peer, transport};
 
 /// Limits on a package's size and paths.
 pub mod limits {

@@ -14,7 +14,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use axum::extract::{Path as UrlPath, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use axum::{Router, routing::get};
+use axum::routing::{get, post};
+use axum::{Json, Router};
 use package_files::transport::Transport;
 use package_files::{
     Digest, FetchError, FetchRequest, Fetcher, FileState, Manifest, PackageStore, StoreError, StoreOptions,
@@ -234,6 +235,8 @@ struct FakePeer {
     truncates_to: Option<usize>,
     /// Flips a bit in the first byte of each response.
     corrupts: bool,
+    /// Whether it has the route for batches.
+    serves_batches: bool,
     /// The number of requests. Clones share this counter.
     requests: Arc<AtomicUsize>,
 }
@@ -253,10 +256,24 @@ async fn blob(State(peer): State<FakePeer>, UrlPath(hash): UrlPath<String>, head
     (status, body).into_response()
 }
 
+async fn batch(State(peer): State<FakePeer>, Json(hashes): Json<Vec<String>>) -> Response {
+    if !peer.serves_batches {
+        return StatusCode::METHOD_NOT_ALLOWED.into_response();
+    }
+    peer.requests.fetch_add(1, Ordering::SeqCst);
+    let contents = hashes.iter().map(|hash| &peer.blobs[hash]);
+    let mut body: Vec<u8> =
+        contents.flat_map(|content| [&(content.len() as u32).to_be_bytes()[..], content].concat()).collect();
+    // This is the first byte of the first file.
+    body[4] ^= u8::from(peer.corrupts);
+    body.into_response()
+}
+
 async fn serve(peer: FakePeer) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let app = Router::new().route("/blobs/{hash}", get(blob)).with_state(peer);
+    let app =
+        Router::new().route("/blobs/{hash}", get(blob)).route("/blobs/batch", post(batch)).with_state(peer);
     tokio::spawn(async move { axum::serve(listener, app).await.unwrap() });
     address
 }
@@ -270,10 +287,13 @@ struct Source {
 
 /// The package has three files: a big one of 100,000 bytes, a small one and an empty one.
 fn source() -> Source {
-    let dir = tempfile::tempdir().unwrap();
     let big: Vec<u8> = (0..100_000u32).map(|i| (i * 7) as u8).collect();
-    let files: [(&str, &[u8]); 3] = [("a/b/big", &big), ("small", b"s"), ("empty", b"")];
-    let manifest = publish(&open(dir.path()), "op1", "u", &files);
+    source_of(&[("a/b/big", &big), ("small", b"s"), ("empty", b"")])
+}
+
+fn source_of(files: &[(&str, &[u8])]) -> Source {
+    let dir = tempfile::tempdir().unwrap();
+    let manifest = publish(&open(dir.path()), "op1", "u", files);
     let blobs = files.iter().map(|(_, b)| (Digest::of(b).to_string(), b.to_vec())).collect();
     let peer = FakePeer { blobs: Arc::new(blobs), ..FakePeer::default() };
     let request = FetchRequest { op: "op1".into(), name: "u".into(), version: "1.0.0".into(), manifest };
@@ -361,4 +381,31 @@ async fn the_error_names_an_unreachable_source() {
     let failure = fetcher.fetch(&source.request, &["127.0.0.1:1".into()]).await.unwrap_err();
     assert_eq!(failure.code(), "NO_SOURCE");
     assert!(failure.to_string().contains("127.0.0.1:1"), "{failure}");
+}
+
+#[tokio::test]
+async fn small_files_share_a_request() {
+    let names: Vec<String> = (0..300).map(|number| format!("d{}/{number}", number % 3)).collect();
+    let mut files: Vec<_> = names.iter().map(|name| (name.as_str(), name.as_bytes())).collect();
+    files.push(("duplicate", b"d2/98"));
+    let source = source_of(&files);
+    let dir = tempfile::tempdir().unwrap();
+    let (store, fetcher) = fetcher(dir.path());
+    let from = [serve(FakePeer { serves_batches: true, ..source.peer.clone() }).await];
+    fetcher.fetch(&source.request, &from).await.unwrap();
+    assert!(store.verify("u", "1.0.0").unwrap().is_clean());
+    assert_eq!(source.peer.requests.load(Ordering::SeqCst), 2, "a batch has 256 files");
+}
+
+#[tokio::test]
+async fn a_file_that_is_corrupt_in_a_batch_is_fetched_alone() {
+    let source = source();
+    let corrupting_peer =
+        FakePeer { corrupts: true, serves_batches: true, requests: Arc::default(), ..source.peer.clone() };
+    let dir = tempfile::tempdir().unwrap();
+    let (store, fetcher) = fetcher(dir.path());
+    let from = [serve(corrupting_peer).await, serve(source.peer.clone()).await];
+    fetcher.fetch(&source.request, &from).await.unwrap();
+    assert!(store.verify("u", "1.0.0").unwrap().is_clean());
+    assert_eq!(source.peer.requests.load(Ordering::SeqCst), 1, "the other file of the batch is kept");
 }

@@ -54,5 +54,5 @@ pub use store::{
 };
 pub use targets::ScrapeTarget;
 pub use teams::{TEAM_HEADER, TeamList, TeamRow, Transferred};
-pub use uploads::{Begun, FileList, ListedFile, Missing, MissingFile, Received};
+pub use uploads::{Begun, FileList, ListedFile, Missing, MissingFile, Received, ReceivedFiles, WantedFiles};
 pub use work_files::{WorkFile, WorkFileKind, WorkFiles, WorkPath};

@@ -1,4 +1,4 @@
-//! Defines the bodies of a resumable upload: the file list, the files that are missing, and the bytes received.
+//! Defines the bodies of transfers of package files: the file list, the files that are missing, and the bytes received.
 
 use package_files::Digest;
 use records::PackageId;
@@ -93,11 +93,27 @@ pub struct MissingFile {
 }
 
 /// The progress of a file upload.
-#[derive(Debug, Clone, Serialize, ToSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 pub struct Received {
     /// The file's BLAKE3 hash.
     #[schema(value_type = String)]
     pub blake3: Digest,
     /// The number of bytes received so far. If it equals the file's size, the hash was verified.
     pub received: u64,
+}
+
+/// The result of uploading a batch of files.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct ReceivedFiles {
+    /// The files of the batch that match an entry of the file list. Each is complete.
+    pub files: Vec<Received>,
+}
+
+/// The files to download as one batch.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct WantedFiles {
+    /// Up to 256 BLAKE3 hashes from the package's manifest.
+    #[schema(value_type = Vec<String>)]
+    pub hashes: Vec<Digest>,
 }

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import builtins
 import uuid
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -15,12 +15,14 @@ from ._io import Blocking, blocking
 from ._session import Deadline, Session
 from .errors import ConflictError, MetastoreError, NotFoundError, UnavailableError
 from .models._base import parse
-from .models.packages import Checked, Missing, Package, PackageList, UploadedJar
+from .models.packages import Checked, Missing, MissingFile, Package, PackageList, UploadedJar
 from .settings import StrPath
 
 # The size of one upload request, which bounds the client's memory.
 _CHUNK_BYTES = 8 << 20
-_POLL_INTERVAL = 0.2
+# The server's limits for a batch of small files. Each file also takes four bytes for its size.
+_BATCH_BYTES, _BATCH_FILES = 1 << 20, 256
+_FIRST_POLL, _MAX_POLL = 0.01, 0.2
 
 
 class AsyncPackages:
@@ -46,7 +48,7 @@ class AsyncPackages:
         content = await self._session.io.offload(partial(_files.scan, Path(source)))
         targets = nodes if isinstance(nodes, str) else ",".join(nodes)
         query = {"nodes": targets, "timeout_ms": round(timeout * 1000), "request": uuid.uuid4().hex}
-        deadline, op = Deadline(timeout), None
+        deadline, op, delays = Deadline(timeout), None, _poll_delays()
         try:
             # With the same request id, the list also polls the create, and resumes it if its coordinator is lost.
             while True:
@@ -61,7 +63,7 @@ class AsyncPackages:
                 with suppress(ConflictError, NotFoundError, UnavailableError):
                     await self._upload(name, version, begun, content, deadline)
                 deadline.check(f"package {name}:{version} is not READY")
-                await self._session.io.sleep(_POLL_INTERVAL)
+                await self._session.io.sleep(next(delays))
         except BaseException:
             if op is not None:
                 await self._abort(name, version, op)
@@ -96,11 +98,11 @@ class AsyncPackages:
         op = (await self.get(name, version)).op
         query = {"mode": "force" if force else "safe", "op": op}
         await self._session.request("DELETE", "/icp/{name}/{version}", name, version, query=query)
-        deadline = Deadline(timeout)
+        deadline, delays = Deadline(timeout), _poll_delays()
         with suppress(NotFoundError):
             while wait and (package := await self.get(name, version)).op == op:
                 deadline.check(f"package {name}:{version} is still {package.status}")
-                await self._session.io.sleep(_POLL_INTERVAL)
+                await self._session.io.sleep(next(delays))
 
     async def upload_jar(self, jar: StrPath) -> str:
         """Stores a JAR for many runs, and returns its id for `RunSpec.jar_id`. A lost response can leave a second copy."""
@@ -112,7 +114,7 @@ class AsyncPackages:
         await self._session.request("DELETE", "/jars/{jarid}", jar_id)
 
     async def _upload(self, name: str, version: str, begun: Missing, content: _files.Content, deadline: Deadline) -> None:
-        for file in begun.missing:
+        for file in await self._upload_batches(name, version, begun, content, deadline):
             # An empty file needs one request too.
             for offset in range(file.received, max(file.size, file.received + 1), _CHUNK_BYTES):
                 deadline.check(f"the upload of package {name}:{version} is not complete")
@@ -130,11 +132,53 @@ class AsyncPackages:
                     retry=False,
                 )
 
+    async def _upload_batches(
+        self, name: str, version: str, begun: Missing, content: _files.Content, deadline: Deadline
+    ) -> builtins.list[MissingFile]:
+        """Sends the small files in batches, and returns the files that must be sent alone."""
+        accepted: set[str] = set()
+        for batch in _batches(begun.missing):
+            deadline.check(f"the upload of package {name}:{version} is not complete")
+            data = await self._session.io.offload(partial(_pack, batch, content))
+            try:
+                response = await self._session.request(
+                    "PUT", "/icp/{name}/{version}/files", name, version, query={"op": begun.op}, body=data, retry=False
+                )
+            except MetastoreError:
+                # The server may lack the route. If the cause is another, the upload of a single file reports it.
+                break
+            accepted.update(file["blake3"] for file in response.json()["files"])
+        return [file for file in begun.missing if file.blake3 not in accepted]
+
     async def _abort(self, name: str, version: str, op: str) -> None:
         # If this fails too, the server rolls the create back after a minute without uploads.
         with suppress(MetastoreError):
             query = {"mode": "abort", "op": op}
             await self._session.request("DELETE", "/icp/{name}/{version}", name, version, query=query, retry=False)
+
+
+def _poll_delays() -> Iterator[float]:
+    delay = _FIRST_POLL
+    while True:
+        yield delay
+        delay = min(2 * delay, _MAX_POLL)
+
+
+def _batches(files: Sequence[MissingFile]) -> list[list[MissingFile]]:
+    """Groups the files that fit into a batch together with another one, and whose upload has not begun."""
+    batches: list[list[MissingFile]] = []
+    free = 0
+    for file in sorted((file for file in files if not file.received), key=lambda file: file.size):
+        if 4 + file.size > free or len(batches[-1]) == _BATCH_FILES:
+            batches.append([])
+            free = _BATCH_BYTES
+        batches[-1].append(file)
+        free -= 4 + file.size
+    return [batch for batch in batches if len(batch) > 1]
+
+
+def _pack(files: Sequence[MissingFile], content: _files.Content) -> bytes:
+    return b"".join(file.size.to_bytes(4, "big") + _files.read(content.by_hash[file.blake3], 0, file.size) for file in files)
 
 
 class Packages(Blocking[AsyncPackages]):

@@ -1,33 +1,31 @@
 //! Serves package files to other nodes, by content hash.
 
-use std::io::SeekFrom;
 use std::sync::Arc;
 
+use axum::Json;
 use axum::body::Body;
+use axum::extract::rejection::JsonRejection;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use client_runtime::blocking::blocking;
 use client_runtime::node_api::error::{ApiError, bad_request, disk_failed, not_found};
 use futures_util::TryStreamExt;
-use package_files::Digest;
 use package_files::peer::HOLDERS_HEADER;
+use package_files::{Digest, batch, read_chunks};
 use rest_types::ErrorResponse;
 use tokio::fs::File;
-use tokio::io::{AsyncReadExt, AsyncSeekExt};
-use tokio_util::io::ReaderStream;
 
 use crate::api::error::no_upload;
 use crate::state::PackageNode;
 
-/// Bytes read from a file at a time.
-const CHUNK_BYTES: usize = 64 * 1024;
 /// Files smaller than this are served to every node, without fan-out.
 const FAN_OUT_MIN_BYTES: u64 = 1 << 20;
+
 fn busy(holders: &[String]) -> Response {
     let text = format!("the file is being served to {}: fetch it from there", holders.join(", "));
     let headers = [(HOLDERS_HEADER, holders.join(",")), (header::RETRY_AFTER.as_str(), "1".to_owned())];
-    let body = axum::Json(ErrorResponse::new("BUSY", text));
+    let body = Json(ErrorResponse::new("BUSY", text));
     (StatusCode::SERVICE_UNAVAILABLE, headers, body).into_response()
 }
 
@@ -43,13 +41,26 @@ pub(crate) async fn blob(
     serve(&node, digest, file, &headers).await
 }
 
+/// Handles `POST /blobs/batch`: serves those of the files with the given hashes that this node has and that fit into a batch.
+pub(crate) async fn blobs(
+    State(node): State<Arc<PackageNode>>,
+    digests: Result<Json<Vec<Digest>>, JsonRejection>,
+) -> Result<Response, ApiError> {
+    let Json(mut digests) = digests.map_err(|e| bad_request(e.body_text()))?;
+    digests.truncate(batch::MAX_FILES);
+    let packed =
+        node.on_disk(move |store| batch::pack(digests.iter().filter_map(|digest| store.blob(digest)))).await;
+    node.metrics.blob_bytes.inc_by(packed.file_bytes);
+    Ok(packed.body.into_response())
+}
+
 /// Handles `GET /uploads/{op}`: lists how many bytes of each file this node has received, for the create's standby.
 pub(crate) async fn received(
     State(node): State<Arc<PackageNode>>,
     Path(op): Path<String>,
 ) -> Result<Response, ApiError> {
     let upload = node.uploads.get(&op).ok_or_else(|| no_upload(&op))?;
-    Ok(axum::Json(blocking(move || upload.progress()).await).into_response())
+    Ok(Json(blocking(move || upload.progress()).await).into_response())
 }
 
 /// Handles `GET /uploads/{op}/{hash}`, with an optional range: serves what this node has received of a file.
@@ -81,7 +92,7 @@ async fn open_blob(node: &PackageNode, digest: Digest) -> Result<File, ApiError>
 async fn serve(
     node: &PackageNode,
     digest: Digest,
-    mut file: File,
+    file: File,
     headers: &HeaderMap,
 ) -> Result<Response, ApiError> {
     let size = file.metadata().await.map_err(disk_failed)?.len();
@@ -95,9 +106,8 @@ async fn serve(
         Some(range) => Some(range_start(range.to_str().unwrap_or_default(), size)?),
     };
     let start = from.unwrap_or(0);
-    file.seek(SeekFrom::Start(start)).await.map_err(disk_failed)?;
     let sent = node.metrics.blob_bytes.clone();
-    let chunks = ReaderStream::with_capacity(file.take(size - start), CHUNK_BYTES);
+    let chunks = read_chunks(file.into_std().await, start..size);
     let body = Body::from_stream(chunks.inspect_ok(move |chunk| {
         sent.inc_by(chunk.len() as u64);
     }));

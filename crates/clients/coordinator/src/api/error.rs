@@ -3,6 +3,7 @@
 use axum::http::StatusCode;
 use client_runtime::body::form_error_status;
 use client_runtime::node_api::error::{ApiError, not_found};
+use package_files::batch::BatchError;
 
 use crate::copies::{CopyError, EnsureError};
 use crate::transfer::error::{CreateError, reason_of};
@@ -67,6 +68,10 @@ impl From<UploadError> for ApiError {
             UploadError::TooLong { .. } => (StatusCode::BAD_REQUEST, "BAD_REQUEST"),
             UploadError::Hash { .. } => (StatusCode::UNPROCESSABLE_ENTITY, "HASH"),
             UploadError::Broken(_) => (StatusCode::BAD_REQUEST, "BROKEN"),
+            UploadError::Batch(BatchError::Interrupted(_)) => (StatusCode::BAD_REQUEST, "BROKEN"),
+            UploadError::Batch(BatchError::Truncated | BatchError::TooLarge) => {
+                (StatusCode::BAD_REQUEST, "BAD_REQUEST")
+            }
             UploadError::Over => (StatusCode::CONFLICT, "OVER"),
             UploadError::Store(error) if error.code() == "ENOSPC" => {
                 (StatusCode::INSUFFICIENT_STORAGE, "ENOSPC")

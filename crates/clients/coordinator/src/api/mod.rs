@@ -7,11 +7,13 @@
 //! |---|---|
 //! | `PUT ...`, `POST ...` | create a package from a multipart body or a file list, with this node as the coordinator |
 //! | `GET .../upload`, `PUT .../files/{digest}` | list what an upload lacks; upload one file from an offset |
+//! | `PUT .../files` | upload a batch of small files |
 //! | `GET /uploads/{op}`, `GET /uploads/{op}/{digest}` | what an upload has received so far, for the create's standby |
 //! | `POST .../register`, `GET .../inspection` | coordinate a register; the files that this node found for one |
 //! | `POST .../verify`, `POST .../pull` | verify or fetch this node's copy |
 //! | `GET /packages`, `GET .../manifest` | what is on disk, regardless of the records |
 //! | `POST /blobs/have`, `GET /blobs/{digest}` | which of these files this node has; download one |
+//! | `POST /blobs/batch` | download a batch of small files |
 
 mod blobs;
 mod create_query;
@@ -50,12 +52,14 @@ pub fn routes(node: Arc<PackageNode>) -> Router {
             "/packages/{name}/{version}/files/{digest}",
             put(uploads::put_file).layer(DefaultBodyLimit::disable()),
         )
+        .route("/packages/{name}/{version}/files", put(uploads::put_batch))
         .route("/uploads/{op}", get(blobs::received))
         .route("/uploads/{op}/{digest}", get(blobs::received_bytes))
         .route("/blobs/have", post(uploads::have).layer(file_list()))
         .route("/packages/{name}/{version}/manifest", get(packages::manifest))
         .route("/packages/{name}/{version}/register", post(register::post))
         .route("/packages/{name}/{version}/inspection", get(register::inspection))
+        .route("/blobs/batch", post(blobs::blobs).layer(file_list()))
         .route("/blobs/{digest}", get(blobs::blob))
         .route("/packages/{name}/{version}/verify", post(maintenance::verify))
         .route("/packages/{name}/{version}/pull", post(maintenance::pull))

@@ -9,9 +9,10 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use client_runtime::body::declared_length;
 use client_runtime::node_api::error::{ApiError, bad_request};
+use package_files::batch::{self, BatchError};
 use package_files::{Digest, FileEntry, Manifest, Modes, StoreError};
 use records::PackageId;
-use rest_types::{Begun, FileList, ListedFile, Missing, Received};
+use rest_types::{Begun, FileList, ListedFile, Missing, Received, ReceivedFiles};
 use serde::Deserialize;
 
 use crate::api::create_query::PutQuery;
@@ -19,7 +20,7 @@ use crate::api::error::no_upload;
 use crate::copies::modes::FileModes;
 use crate::create::{Listed, create_from_list};
 use crate::state::PackageNode;
-use crate::transfer::upload::Upload;
+use crate::transfer::upload::{Upload, UploadError};
 
 fn manifest_of(list: FileList) -> Result<Manifest, StoreError> {
     let executables = list.files.iter().filter(|file| file.executable == Some(true));
@@ -90,6 +91,21 @@ pub(crate) async fn put_file(
     let body = request.into_body().into_data_stream();
     let received = upload.receive(&node.name, digest, query.offset, body).await?;
     Ok(Json(Received { blake3: digest, received }).into_response())
+}
+
+/// Handles `PUT /packages/{name}/{version}/files?op=`: receives a batch of files.
+pub(crate) async fn put_batch(
+    State(node): State<Arc<PackageNode>>,
+    query: Result<Query<UploadQuery>, QueryRejection>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let Query(query) = query.map_err(|e| bad_request(e.body_text()))?;
+    let upload = upload_of(&node, &query.op)?;
+    if declared_length(request.headers()).is_some_and(|bytes| bytes > batch::MAX_BYTES as u64) {
+        return Err(UploadError::from(BatchError::TooLarge).into());
+    }
+    let files = upload.receive_batch(&node.name, request.into_body().into_data_stream()).await?;
+    Ok(Json(ReceivedFiles { files }).into_response())
 }
 
 /// Handles `POST /blobs/have`: returns those of the given hashes that this node stores.

@@ -114,6 +114,8 @@ pub(super) fn rule(method: &Method, route: Option<&str>, path: &str) -> Rule {
         // It changes no record, and would fill the audit log during an outage.
         ("POST", Some("/promises")) => Some(Access::Member),
         ("GET", Some("/jobs/{jobid}/attempts/{attempt}/files")) => Some(Access::Owner(Object::Job)),
+        // A download, whose list of hashes is too long for a query.
+        ("POST", Some("/icp/{name}/{version}/files")) => Some(Access::Role(UserRole::Viewer)),
         ("GET", Some("/reconcilers")) => Some(Access::ViewerOrDispatcher),
         ("GET", Some(route)) if READS.contains(&route) || flink_reads::is_route(route) => {
             Some(Access::Role(reader_role(route, path)))
@@ -184,7 +186,7 @@ fn change(method: &Method, route: &str) -> Access {
         ("POST", "/sso/logout") => Access::Role(UserRole::Viewer),
         ("PUT", "/icp/{name}/{version}") => Access::Owner(Object::NewPackage),
         ("DELETE", "/icp/{name}/{version}")
-        | ("PUT", "/icp/{name}/{version}/files/{digest}")
+        | ("PUT", "/icp/{name}/{version}/files" | "/icp/{name}/{version}/files/{digest}")
         | ("POST", "/icp/{name}/{version}/check" | "/icp/{name}/{version}/pull") => {
             Access::Owner(Object::Package)
         }

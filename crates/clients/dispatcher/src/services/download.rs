@@ -1,4 +1,4 @@
-//! Streams one file of a package from a node that holds it.
+//! Streams files of a package from a node that holds it.
 
 use std::sync::Arc;
 
@@ -6,6 +6,7 @@ use axum::response::Response;
 use client_runtime::node_api::{NodeError, sources};
 use flink_api::RestError;
 use http::{HeaderMap, StatusCode};
+use package_files::Digest;
 use records::keys::{ManifestKey, PackageKey};
 use records::ownership::Actor;
 use records::packages::ready_package;
@@ -16,16 +17,30 @@ use crate::error::ApiError;
 use crate::state::AppState;
 use crate::state::file_lists::Hashes;
 
-/// Streams the file, or the requested `range` of it, from the first node that can provide it, if the actor may read it.
+/// What a download requests.
+pub(crate) enum Wanted<'a> {
+    /// One file, or the part of it that the headers in `range` select.
+    File { digest: &'a str, range: HeaderMap },
+    /// Several small files in one response.
+    Batch(&'a [Digest]),
+}
+
+impl<'a> Wanted<'a> {
+    /// Requests the whole of one file.
+    pub(crate) fn file(digest: &'a str) -> Self {
+        Self::File { digest, range: HeaderMap::new() }
+    }
+}
+
+/// Streams what is `wanted` from the first node that can provide it, if the actor may read it.
 /// With the package's operation id `op`, the package may also be REMOVING, because the jobs that pin
 /// it still need its files.
-pub(crate) async fn file_of(
+pub(crate) async fn files_of(
     app: &AppState,
     actor: &Actor,
     package_id: &PackageId,
     op: Option<&str>,
-    digest: &str,
-    range: HeaderMap,
+    wanted: Wanted<'_>,
 ) -> Result<Response, ApiError> {
     let view = app.fresh(Scope::nodes().and_key(&PackageKey::new(package_id)).and_copies(package_id)).await?;
     let package = view.get(&PackageKey::new(package_id))?;
@@ -41,11 +56,20 @@ pub(crate) async fn file_of(
         Some((_, found)) if found.state == PackageState::Removing => {}
         _ => drop(ready_package(&view, package_id)?),
     }
-    let addresses = holders_of(app, &view, package_id, digest).await?;
-    let path = format!("/blobs/{digest}");
+    let digests = match &wanted {
+        Wanted::File { digest, .. } => vec![(*digest).to_owned()],
+        Wanted::Batch(digests) => digests.iter().map(Digest::to_string).collect(),
+    };
+    let addresses = holders_of(app, &view, package_id, &digests).await?;
     let (mut failures, mut unreached) = (Vec::new(), 0);
     for address in addresses {
-        match app.nodes.pass_get_with(&address, &path, range.clone()).await {
+        let response = match &wanted {
+            Wanted::File { digest, range } => {
+                app.nodes.pass_get_with(&address, &format!("/blobs/{digest}"), range.clone()).await
+            }
+            Wanted::Batch(digests) => app.nodes.pass_batch(&address, digests).await,
+        };
+        match response {
             Ok(response)
                 if response.status().is_success()
                     || response.status() == StatusCode::RANGE_NOT_SATISFIABLE =>
@@ -75,7 +99,7 @@ pub(crate) async fn file_at(app: &AppState, package: &PackageRef, path: &str) ->
     let manifest = manifest_of(app, found.and_then(|found| found.value.manifest)).await?;
     let file = manifest.and_then(|manifest| manifest.files.into_iter().find(|file| file.path == path));
     let file = file.ok_or_else(|| Rejection::not_found(format!("package {package_id} was removed")))?;
-    file_of(app, &Actor::ANONYMOUS, package_id, Some(&package.op), &file.hash, HeaderMap::new()).await
+    files_of(app, &Actor::ANONYMOUS, package_id, Some(&package.op), Wanted::file(&file.hash)).await
 }
 
 async fn manifest_of(app: &AppState, digest: Option<String>) -> Result<Option<Manifest>, ApiError> {
@@ -83,14 +107,14 @@ async fn manifest_of(app: &AppState, digest: Option<String>) -> Result<Option<Ma
     Ok(app.fresh(Scope::default().and_key(&key)).await?.get(&key)?.map(|stored| stored.value))
 }
 
-/// Returns the addresses of the nodes that hold the package. Fails if the package does not contain the file.
+/// Returns the addresses of the nodes that hold the package. Fails if the package does not contain all of the files.
 async fn holders_of(
     app: &AppState,
     view: &View,
     package: &PackageId,
-    digest: &str,
+    digests: &[String],
 ) -> Result<Vec<String>, ApiError> {
-    let none = || Rejection::not_found(format!("{package} has no file with hash {digest}"));
+    let none = || Rejection::not_found(format!("{package} has no list of files"));
     let found = view.get(&PackageKey::new(package))?.ok_or_else(none)?;
     let list = found.manifest.as_deref().ok_or_else(none)?;
     let hashes = match app.file_lists.get(list) {
@@ -102,8 +126,8 @@ async fn holders_of(
             hashes
         }
     };
-    if !hashes.contains(digest) {
-        return Err(none().into());
+    if let Some(digest) = digests.iter().find(|digest| !hashes.contains(*digest)) {
+        return Err(Rejection::not_found(format!("{package} has no file with hash {digest}")).into());
     }
     Ok(sources(view, package, &found, "")?)
 }

@@ -59,6 +59,41 @@ async fn downloading_every_file_of_a_package_reads_its_manifest_once() {
 }
 
 #[tokio::test]
+async fn uploading_the_files_of_a_package_does_not_read_its_records() {
+    let mut cluster = Cluster::without_dispatchers();
+    let _directory = cluster.add_hosting_dispatcher("d1").await;
+    let store = cluster.faulty_store();
+    cluster.add_dispatcher(store.clone()).await;
+    let digest = |name: &str| package_files::Digest::of(name.as_bytes());
+    let files = [("a", "a"), ("b", "b"), ("copy-of-b", "b"), ("c", "c"), ("d", "d")]
+        .map(|(path, content)| json!({ "path": path, "size": 1, "blake3": digest(content) }));
+    let (list, as_json) = (json!({ "files": files }).to_string(), [("content-type", "application/json")]);
+    let begun = cluster.send(D1, "PUT", "/icp/lib/1", &as_json, list.into_bytes()).await;
+    let op = begun.json["op"].as_str().unwrap();
+    // A read barrier: `GET /nodes` waits until the watch cache has the package.
+    assert_eq!(cluster.get(D2, "/nodes").await.status, 200);
+    // The first call starts the recording of requests.
+    store.take_requests();
+    let put = async |route: &str, body: &[u8]| {
+        let response =
+            cluster.send(D2, "PUT", &format!("/icp/lib/1/{route}?op={op}"), &[], body.to_vec()).await;
+        assert_eq!(response.status, 200, "{}", response.text);
+        response.json
+    };
+    put(&format!("files/{}", digest("a")), b"a").await;
+    // A file that has arrived already may be sent again.
+    let batch = put("files", b"\0\0\0\x01a\0\0\0\x01b\0\0\0\x01c").await;
+    assert_eq!(batch["files"].as_array().unwrap().len(), 3);
+    let reads_package =
+        |op: &&Op| matches!(op, Op::Range(read) if read.range.key.starts_with(PackageKey::PREFIX.as_bytes()));
+    assert_eq!(store.take_requests().iter().flat_map(|txn| &txn.success).filter(reads_package).count(), 0);
+    put("files", b"\0\0\0\x01d").await;
+    cluster.until_true(|| async { cluster.get(D2, "/icp/lib/1").await.json["status"] == "READY" }).await;
+    assert_eq!(cluster.get(D2, "/icp/lib/1").await.json["files"], 5);
+    cluster.stop().await;
+}
+
+#[tokio::test]
 async fn a_create_and_a_run_read_no_other_version_of_their_package() {
     let mut cluster = Cluster::without_dispatchers();
     let _directory = cluster.add_hosting_dispatcher("d1").await;

@@ -1,11 +1,13 @@
 //! Spools an uploaded file to an unlinked temporary file, and computes its digest on the way.
 
 use std::fs::File;
+use std::io::{self, Write};
 use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 
 use flink_api::RestError;
 use http::{HeaderMap, StatusCode};
+use package_files::ChunkWriter;
 use server_runtime::Part;
 use tokio::io::AsyncWriteExt;
 
@@ -32,6 +34,24 @@ impl SpooledFile {
     pub fn open(&self) -> std::io::Result<File> {
         // A clone of the descriptor would share its position with the other readers.
         File::open(format!("/proc/self/fd/{}", self.file.as_raw_fd()))
+    }
+}
+
+/// A file, and the hash of what was written to it.
+struct HashedFile {
+    file: File,
+    hasher: blake3::Hasher,
+}
+
+impl Write for HashedFile {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let count = self.file.write(bytes)?;
+        self.hasher.update(&bytes[..count]);
+        Ok(count)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
     }
 }
 
@@ -62,20 +82,19 @@ impl Spool {
 
     /// Writes a file part to disk.
     pub async fn store(&self, name: String, mut part: Part<'_>) -> Result<SpooledFile, RestError> {
-        let mut file = tokio::fs::File::from_std(self.create().map_err(|e| self.disk_error(&e))?);
+        let file = self.create().map_err(|e| self.disk_error(&e))?;
+        let mut writer = ChunkWriter::new(Box::new(HashedFile { file, hasher: blake3::Hasher::new() }));
         let mut bytes = 0;
-        let mut hasher = blake3::Hasher::new();
         while let Some(chunk) = part.chunk().await.map_err(form_error)? {
             bytes += chunk.len() as u64;
             if bytes > self.max_bytes {
                 return Err(self.too_large());
             }
-            hasher.update(&chunk);
-            file.write_all(&chunk).await.map_err(|e| self.disk_error(&e))?;
+            writer = writer.write(chunk).await.map_err(|e| self.disk_error(&e))?;
         }
-        file.flush().await.map_err(|e| self.disk_error(&e))?;
-        let digest = hasher.finalize().to_hex().to_string();
-        Ok(SpooledFile { file: file.into_std().await, name, bytes, digest })
+        let written = writer.finish().await.map_err(|e| self.disk_error(&e))?;
+        let digest = written.hasher.finalize().to_hex().to_string();
+        Ok(SpooledFile { file: written.file, name, bytes, digest })
     }
 
     /// Writes a small file that was made from an upload.

@@ -11,6 +11,7 @@ use futures_util::{FutureExt as _, TryStreamExt};
 use http::{HeaderMap, HeaderName, StatusCode, header};
 use kv_client::{Stored, TypedKey as _};
 use package_files::transport::{Transport, describe};
+use package_files::{Digest, read_chunks};
 use records::keys::NodeKey;
 use records::keys::encode_segment;
 use records::ownership::Actor;
@@ -19,7 +20,6 @@ use records::{PackageId, View};
 use serde_json::Value;
 use thiserror::Error;
 use tokio::sync::watch;
-use tokio_util::io::ReaderStream;
 
 use super::{LOG_OFFSET, LOG_SIZE, actor_query, preferred_wait};
 use crate::body::{SpooledFile, declared_length};
@@ -175,7 +175,7 @@ impl NodeClient {
             why: format!("the dispatcher cannot read the upload: {error}"),
         };
         let opened = file.open().map_err(not_sent)?;
-        let body = reqwest::Body::wrap_stream(ReaderStream::new(tokio::fs::File::from_std(opened)));
+        let body = reqwest::Body::wrap_stream(read_chunks(opened, 0..file.bytes));
         let part = reqwest::multipart::Part::stream_with_length(body, file.bytes).file_name(path.to_owned());
         let form = reqwest::multipart::Form::new().part("file", part);
         let CreateQuery { origin, copies } = query;
@@ -310,10 +310,30 @@ impl NodeClient {
         path_and_query: &str,
         headers: HeaderMap,
     ) -> Result<axum::response::Response, NodeError> {
-        dns::prefetch([address]).await;
         let limit = NODE_RESPONSE_TIMEOUT + preferred_wait(&headers);
-        let sent = self.http.get(self.transport.url(address, path_and_query)).headers(headers).send();
-        let response = match tokio::time::timeout(limit, sent).await {
+        self.pass(address, self.http.get(self.transport.url(address, path_and_query)).headers(headers), limit)
+            .await
+    }
+
+    /// Requests the files with these hashes as one batch, and streams the node's response through.
+    pub async fn pass_batch(
+        &self,
+        address: &str,
+        digests: &[Digest],
+    ) -> Result<axum::response::Response, NodeError> {
+        let request = self.http.post(self.transport.url(address, "/blobs/batch")).json(digests);
+        self.pass(address, request, NODE_RESPONSE_TIMEOUT).await
+    }
+
+    /// Streams the response to `request` through, if it starts within `limit`.
+    async fn pass(
+        &self,
+        address: &str,
+        request: reqwest::RequestBuilder,
+        limit: Duration,
+    ) -> Result<axum::response::Response, NodeError> {
+        dns::prefetch([address]).await;
+        let response = match tokio::time::timeout(limit, request.send()).await {
             Ok(sent) => sent.map_err(|error| self.with_caller(classify(address, &error)))?,
             Err(_) => {
                 let why = format!("no response within {limit:?}");

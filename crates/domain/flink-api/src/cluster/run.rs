@@ -8,9 +8,13 @@ use http::Method;
 use http::header::CONTENT_TYPE;
 use reqwest::multipart::{Form, Part};
 use serde_json::Value;
+use tokio_util::io::ReaderStream;
 
 use super::{Address, Cluster, ClusterError, IDLE_TIMEOUT, parse, read, transfer, typed};
 use crate::responses::Upload;
+
+/// Bytes read from a JAR at a time. Each read is a hop to a blocking thread.
+const CHUNK_BYTES: usize = 256 * 1024;
 
 impl Cluster {
     /// Runs the main() of a JAR and waits for it to return, without a timeout. `request` is the body of Flink's `POST
@@ -24,7 +28,10 @@ impl Cluster {
     pub async fn run_jar(&self, jar: &Path, request: &Value) -> Result<(), ClusterError> {
         let unreadable =
             |error: std::io::Error| ClusterError::Unreadable(jar.display().to_string(), error.to_string());
-        let part = Part::file(jar).await.map_err(unreadable)?;
+        let file = tokio::fs::File::open(jar).await.map_err(unreadable)?;
+        let size = file.metadata().await.map_err(unreadable)?.len();
+        let body = reqwest::Body::wrap_stream(ReaderStream::with_capacity(file, CHUNK_BYTES));
+        let part = Part::stream_with_length(body, size);
         self.with_jar(part, "run", request.to_string().into()).await.map(drop)
     }
 

@@ -294,8 +294,8 @@ impl<'a> Adopt<'a> {
     }
 
     pub(crate) fn sync(&self) -> Result<(), StoreError> {
-        self.found.dir.parent().map_or(Ok(()), fsx::sync_dir)?;
-        fsx::sync_dir(&self.store.layout().packages())
+        self.found.dir.parent().map_or(Ok(()), fsx::sync)?;
+        fsx::sync(&self.store.layout().packages())
     }
 }
 
@@ -360,6 +360,6 @@ impl<'a> Release<'a> {
         let Descriptor { name, version, .. } = &self.descriptor;
         self.store.file_index().remove(name, version);
         fsx::delete_file(&self.store.layout().descriptor(name, version)?)?;
-        fsx::sync_dir(&self.store.layout().descriptors())
+        fsx::sync(&self.store.layout().descriptors())
     }
 }

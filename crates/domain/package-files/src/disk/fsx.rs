@@ -30,17 +30,12 @@ pub(crate) fn create_dirs(dir: &Path) -> Result<(), StoreError> {
         Err(e) if e.kind() != io::ErrorKind::AlreadyExists => return Err(context("create", dir)(e)),
         _ => {}
     }
-    dir.parent().map_or(Ok(()), sync_dir)
+    dir.parent().map_or(Ok(()), sync)
 }
 
-pub(crate) fn sync_dir(dir: &Path) -> Result<(), StoreError> {
-    File::open(dir).and_then(|d| d.sync_all()).map_err(context("sync", dir))
-}
-
-/// Syncs every directory of a tree, deepest first. Its files are synced when they are written.
-pub(crate) fn sync_dirs_below(dir: &Path) -> Result<(), StoreError> {
-    for_each_subdir(dir, sync_dirs_below)?;
-    sync_dir(dir)
+/// Syncs a file or a directory.
+pub(crate) fn sync(path: &Path) -> Result<(), StoreError> {
+    File::open(path).and_then(|file| file.sync_all()).map_err(context("sync", path))
 }
 
 pub(crate) fn read_dir(dir: &Path) -> Result<Vec<fs::DirEntry>, StoreError> {
@@ -120,7 +115,10 @@ fn make_writable(dir: &Path) -> Result<(), StoreError> {
     for_each_subdir(dir, make_writable)
 }
 
-fn for_each_subdir(dir: &Path, visit: impl Fn(&Path) -> Result<(), StoreError>) -> Result<(), StoreError> {
+pub(crate) fn for_each_subdir(
+    dir: &Path,
+    mut visit: impl FnMut(&Path) -> Result<(), StoreError>,
+) -> Result<(), StoreError> {
     for entry in read_dir(dir)? {
         if entry.file_type().map_err(context("inspect", &entry.path()))?.is_dir() {
             visit(&entry.path())?;
@@ -149,18 +147,10 @@ pub(crate) fn hash_file(path: &Path) -> Result<(u64, Digest), StoreError> {
 }
 
 /// Like [`hash_file`], for a file that is already open.
-pub(crate) fn hash_open(mut file: File, path: &Path) -> Result<(u64, Digest), StoreError> {
+pub(crate) fn hash_open(file: impl Read, path: &Path) -> Result<(u64, Digest), StoreError> {
     let mut hasher = blake3::Hasher::new();
-    let mut chunk = vec![0; CHUNK_BYTES];
-    let mut size = 0;
-    loop {
-        let n = file.read(&mut chunk).map_err(context("read", path))?;
-        if n == 0 {
-            return Ok((size, hasher.finalize().into()));
-        }
-        hasher.update(&chunk[..n]);
-        size += n as u64;
-    }
+    hasher.update_reader(file).map_err(context("read", path))?;
+    Ok((hasher.count(), hasher.finalize().into()))
 }
 
 /// Bytes an unprivileged process may still write on the file system of `path`.

@@ -4,3 +4,4 @@ pub(crate) mod descriptor;
 pub(crate) mod fsx;
 pub(crate) mod layout;
 pub(crate) mod modes;
+pub(crate) mod sync_queue;

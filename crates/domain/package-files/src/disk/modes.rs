@@ -4,6 +4,7 @@ use std::path::Path;
 use std::{fs, io};
 
 use crate::disk::fsx;
+use crate::disk::sync_queue::SyncQueue;
 use crate::package::error::StoreError;
 use crate::package::manifest::Manifest;
 use crate::package::modes::is_executable;
@@ -24,7 +25,11 @@ pub(crate) fn apply(manifest: &Manifest, tree: &Path, scratch: &Path) -> Result<
             changed = true;
         }
     }
-    if changed { fsx::sync_dirs_below(tree) } else { Ok(()) }
+    let mut unsynced = SyncQueue::default();
+    if changed {
+        unsynced.push_directories(tree)?;
+    }
+    unsynced.flush()
 }
 
 /// A staged file shares its inode with every file of the same content, so it needs its own before its mode changes.

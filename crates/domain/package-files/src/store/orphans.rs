@@ -41,7 +41,7 @@ impl PackageStore {
         retire.make_trash()?;
         descriptor.write_file(&dir.join(DESCRIPTOR))?;
         retire.rename()?;
-        fsx::sync_dir(&dir)?;
+        fsx::sync(&dir)?;
         retire.sync()?;
         retire.forget()?;
         Ok(true)
@@ -74,7 +74,7 @@ impl PackageStore {
         let versions = self.layout().packages().join(&descriptor.name);
         fsx::create_dirs(&versions)?;
         fsx::rename_new(&tree, &target)?;
-        fsx::sync_dir(&versions)?;
+        fsx::sync(&versions)?;
         fsx::set_mode(&target, 0o555)?;
         delete(&dir)?;
         Ok(true)

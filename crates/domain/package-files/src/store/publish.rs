@@ -124,8 +124,8 @@ impl Publish {
     }
 
     pub(crate) fn sync(&self) -> Result<(), StoreError> {
-        self.target.parent().map_or(Ok(()), fsx::sync_dir)?;
-        fsx::sync_dir(&self.sealed.store.layout().packages())
+        self.target.parent().map_or(Ok(()), fsx::sync)?;
+        fsx::sync(&self.sealed.store.layout().packages())
     }
 
     /// Runs after the rename, because a read-only directory cannot be moved to another parent.
@@ -212,7 +212,7 @@ impl Retire {
     }
 
     pub(crate) fn sync(&self) -> Result<(), StoreError> {
-        self.package.parent().map_or(Ok(()), fsx::sync_dir)
+        self.package.parent().map_or(Ok(()), fsx::sync)
     }
 
     pub(crate) fn forget(&self) -> Result<(), StoreError> {
@@ -224,11 +224,11 @@ impl PackageStore {
     /// Deletes the descriptor of a package whose directory is gone, and the name's directory if it is empty.
     pub(crate) fn forget(&self, name: &str, version: &str) -> Result<(), StoreError> {
         fsx::delete_file(&self.layout().descriptor(name, version)?)?;
-        fsx::sync_dir(&self.layout().descriptors())?;
+        fsx::sync(&self.layout().descriptors())?;
         self.file_index().remove(name, version);
         // Succeeds only if no other version is left.
         if fs::remove_dir(self.layout().packages().join(name)).is_ok() {
-            fsx::sync_dir(&self.layout().packages())?;
+            fsx::sync(&self.layout().packages())?;
         }
         Ok(())
     }

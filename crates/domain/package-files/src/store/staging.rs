@@ -1,12 +1,14 @@
-//! Receives a package into a staging directory. Files are hashed while they are written and synced when complete. Only
-//! a complete, verified tree can be published.
+//! Receives a package into a staging directory. Files are hashed as they arrive, and synced together. Only a complete,
+//! verified and durable tree can be published.
 
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use crate::disk::fsx;
 use crate::disk::layout::{MARKER, check_id};
+use crate::disk::sync_queue::SyncQueue;
 use crate::limits::MAX_FILES;
 use crate::package::error::StoreError;
 use crate::package::manifest::{FileEntry, Manifest};
@@ -21,6 +23,7 @@ pub struct Staging {
     pub(crate) dir: PathBuf,
     tree: Tree,
     files: Vec<FileEntry>,
+    unsynced: SyncQueue,
 }
 
 /// A file being received.
@@ -51,6 +54,11 @@ impl PartWriter {
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), StoreError> {
         self.file.write_all(bytes).map_err(fsx::context("write", &self.at))
     }
+
+    /// Writes a whole partial file, in place of the bytes that it had.
+    pub fn replace(part: &Path, content: &[u8]) -> Result<(), StoreError> {
+        fs::write(part, content).map_err(fsx::context("write", part))
+    }
 }
 
 /// A complete, verified, durable tree that is not visible yet.
@@ -77,9 +85,12 @@ impl Staging {
             fs::rename(&tree, &before).map_err(fsx::context("rename into", &before))?;
         }
         let _ = fs::remove_file(dir.join("relink"));
-        fsx::create_dirs(&dir.join("tree"))?;
-        fsx::create_dirs(&dir.join("parts"))?;
-        Ok(Self { store: store.clone(), op: op.into(), dir, tree: Tree::default(), files: Vec::new() })
+        // Sealing makes them durable.
+        for below in [tree, dir.join("parts")] {
+            fs::create_dir_all(&below).map_err(fsx::context("create", &below))?;
+        }
+        let (tree, unsynced) = (Tree::default(), SyncQueue::default());
+        Ok(Self { store: store.clone(), op: op.into(), dir, tree, files: Vec::new(), unsynced })
     }
 
     /// Starts a file; its path is checked against those before it.
@@ -91,10 +102,25 @@ impl Staging {
 
     /// Makes a finished file part of the package.
     pub fn add(&mut self, writer: FileWriter) -> Result<FileEntry, StoreError> {
-        let (entry, at) = writer.finish()?;
-        self.link_blob(&at, &entry)?;
+        let FileWriter { path, at, file, hasher, size } = writer;
+        let entry = FileEntry { path, size, blake3: hasher.finalize().into() };
+        self.add_written(file, at, &entry).map(|()| entry)
+    }
+
+    /// Stages a file whose `content` has the entry's size and hash.
+    pub(crate) fn add_verified(&mut self, entry: &FileEntry, content: &[u8]) -> Result<(), StoreError> {
+        let at = self.claim(&entry.path)?;
+        let mut file = fsx::create_new(&at)?;
+        file.write_all(content).map_err(fsx::context("write", &at))?;
+        self.add_written(file, at, entry)
+    }
+
+    /// Completes a verified file that is at its path in the tree.
+    fn add_written(&mut self, file: File, at: PathBuf, entry: &FileEntry) -> Result<(), StoreError> {
+        file.set_permissions(Permissions::from_mode(0o444)).map_err(fsx::context("set the mode of", &at))?;
+        self.link_blob(&at, entry)?;
         self.files.push(entry.clone());
-        Ok(entry)
+        self.unsynced.push(at, entry.size)
     }
 
     /// Stages a file from an intact local blob or package with the same hash. Returns false if there is none.
@@ -107,7 +133,19 @@ impl Staging {
         let at = self.claim(&entry.path)?;
         fs::rename(&taken, &at).map_err(fsx::context("rename into", &at))?;
         self.files.push(entry.clone());
+        // The blob may belong to an operation that has not synced it yet.
+        if !self.is_published(&at, entry) {
+            self.unsynced.push(at, entry.size)?;
+        }
         Ok(true)
+    }
+
+    /// True if the file at `at` is a hard link to a file of a published package, which is durable.
+    fn is_published(&self, at: &Path, entry: &FileEntry) -> bool {
+        let identity = |path: &Path| path.metadata().ok().map(|found| (found.dev(), found.ino()));
+        identity(at).is_some_and(|staged| {
+            self.store.file_index().find(&entry.blake3).any(|path| identity(&path) == Some(staged))
+        })
     }
 
     /// Links the blob into this directory, if it exists. The link protects it from collection while it is read.
@@ -129,18 +167,32 @@ impl Staging {
     /// Verifies a completely downloaded file and adds it to the tree. A corrupt one is deleted.
     pub fn add_part(&mut self, entry: &FileEntry) -> Result<(), StoreError> {
         let part = self.part(entry);
-        let (size, found) = fsx::hash_file(&part)?;
+        let file = File::open(&part).map_err(fsx::context("open", &part))?;
+        let (size, found) = fsx::hash_open(&file, &part)?;
         if found != entry.blake3 || size != entry.size {
             fs::remove_file(&part).map_err(fsx::context("delete", &part))?;
             return Err(StoreError::Hash { path: entry.path.clone(), expected: entry.blake3, found });
         }
         let at = self.claim(&entry.path)?;
-        File::open(&part).and_then(|f| f.sync_all()).map_err(fsx::context("sync", &part))?;
-        fsx::set_mode(&part, 0o444)?;
         fs::rename(&part, &at).map_err(fsx::context("rename into", &at))?;
-        self.link_blob(&at, entry)?;
-        self.files.push(entry.clone());
-        Ok(())
+        self.add_written(file, at, entry)
+    }
+
+    /// Stages a file that needs no transfer, because it is empty or its partial file is complete and intact. Returns
+    /// false for any other.
+    pub fn add_if_complete(&mut self, entry: &FileEntry) -> Result<bool, StoreError> {
+        // A manifest accepts size 0 only with the hash of empty content.
+        if entry.size == 0 {
+            return self.add_verified(entry, b"").map(|()| true);
+        }
+        if !fs::metadata(self.part(entry)).is_ok_and(|part| part.len() >= entry.size) {
+            return Ok(false);
+        }
+        match self.add_part(entry) {
+            Ok(()) => Ok(true),
+            Err(StoreError::Hash { .. }) => Ok(false),
+            Err(error) => Err(error),
+        }
     }
 
     /// Links a verified file into `blobs`. If an intact blob exists, the file is replaced by a link to it. A damaged
@@ -154,7 +206,7 @@ impl Staging {
             fsx::link_or_copy(at, &existing).map_err(fsx::context("link", &existing))?;
             let _blobs = self.store.blobs();
             let blob = self.store.layout().blob(&entry.blake3);
-            blob.parent().map_or(Ok(()), fsx::create_dirs)?;
+            create_parent(&blob)?;
             fs::rename(&existing, &blob).map_err(fsx::context("rename into", &blob))?;
         }
         // Renaming one link of a file over another link of it does nothing and leaves both names.
@@ -165,7 +217,7 @@ impl Staging {
     fn link_new_blob(&self, at: &Path, entry: &FileEntry) -> Result<Option<PathBuf>, StoreError> {
         let (blob, existing) = (self.store.layout().blob(&entry.blake3), self.dir.join("relink"));
         let _blobs = self.store.blobs();
-        blob.parent().map_or(Ok(()), fsx::create_dirs)?;
+        create_parent(&blob)?;
         match fsx::link_or_copy(at, &blob) {
             Ok(()) => return Ok(None),
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
@@ -181,18 +233,15 @@ impl Staging {
         }
         self.tree.add(path)?;
         let at = self.dir.join("tree").join(path);
-        if let Some(parent) = at.parent() {
-            fs::create_dir_all(parent).map_err(fsx::context("create", parent))?;
-        }
-        Ok(at)
+        create_parent(&at).map(|()| at)
     }
 
     /// Makes the tree durable. From here on it can be published.
-    pub fn seal(self) -> Result<Sealed, StoreError> {
+    pub fn seal(mut self) -> Result<Sealed, StoreError> {
         let manifest = Manifest::new(self.files)?;
-        let tree = self.dir.join("tree");
-        fsx::sync_dirs_below(&tree)?;
-        fsx::sync_dir(&self.dir)?;
+        self.unsynced.push_directories(&self.dir.join("tree"))?;
+        self.unsynced.push(self.dir.clone(), 0)?;
+        self.unsynced.flush()?;
         Ok(Sealed { store: self.store, op: self.op, dir: self.dir, manifest })
     }
 
@@ -216,12 +265,13 @@ impl FileWriter {
     pub fn size(&self) -> u64 {
         self.size
     }
+}
 
-    fn finish(self) -> Result<(FileEntry, PathBuf), StoreError> {
-        self.file.sync_all().map_err(fsx::context("sync", &self.at))?;
-        fsx::set_mode(&self.at, 0o444)?;
-        let blake3 = self.hasher.finalize().into();
-        Ok((FileEntry { path: self.path, size: self.size, blake3 }, self.at))
+/// Creates the directory of a file, and does not sync it. Sealing syncs those of the tree, and a blob may be lost.
+fn create_parent(path: &Path) -> Result<(), StoreError> {
+    match path.parent().filter(|parent| !parent.is_dir()) {
+        Some(parent) => fs::create_dir_all(parent).map_err(fsx::context("create", parent)),
+        None => Ok(()),
     }
 }
 

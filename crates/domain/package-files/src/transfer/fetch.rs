@@ -1,7 +1,7 @@
 //! Fetches a package from peers. It tries several sources, resumes partial files and verifies every byte. Concurrent
 //! callers for one operation share one transfer.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -11,7 +11,6 @@ use reqwest::{Client, Response};
 use retry_policy::Policy;
 use thiserror::Error;
 use tokio::fs::OpenOptions;
-use tokio::io::AsyncWriteExt;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -20,6 +19,8 @@ use crate::package::error::StoreError;
 use crate::package::manifest::{FileEntry, Manifest};
 use crate::store::PackageStore;
 use crate::store::staging::{Sealed, Staging};
+use crate::transfer::batch::{self, Batch};
+use crate::transfer::chunks::ChunkWriter;
 use crate::transfer::peer::{Peer, PeerError, Peers};
 
 /// How many times each source is tried for one file.
@@ -142,17 +143,19 @@ impl Fetcher {
     /// are reused, and the others are fetched. Transfers are not shared: allow only one caller per operation.
     pub async fn receive(&self, wanted: &FetchRequest, sources: &[String]) -> Result<Sealed, FetchError> {
         let (store, w) = (self.store.clone(), wanted.clone());
-        let mut staging = blocking(move || {
+        let (mut staging, lacking) = blocking(move || {
             store.check_space_for(&w.op, w.manifest.total_bytes())?;
-            store.stage(&w.op)
+            stage_available(store.stage(&w.op)?, w.manifest.files(), &Batch::default())
         })
         .await?;
         let mut sources: Vec<Peer> = sources.iter().map(|s| self.downloads.at(s)).collect();
-        for file in wanted.manifest.files() {
-            let entry = file.clone();
-            let reused;
-            (reused, staging) = blocking(move || Ok((staging.reuse(&entry)?, staging))).await?;
-            if !reused {
+        let mut batch_sources = sources.clone();
+        for files in batch::groups(&lacking, |file| file.size) {
+            let (batch, files) = (download_batch(&mut batch_sources, files).await, files.to_vec());
+            let remaining;
+            // This also finds the files whose content an earlier group has fetched for another path.
+            (staging, remaining) = blocking(move || stage_available(staging, &files, &batch)).await?;
+            for file in &remaining {
                 staging = fetch_file(staging, file, &self.downloads, &mut sources).await?;
             }
         }
@@ -161,6 +164,36 @@ impl Fetcher {
         sealed.manifest = wanted.manifest.clone();
         Ok(sealed)
     }
+}
+
+/// Stages those of `files` that the batch or the disk has, and returns the others.
+fn stage_available(
+    mut staging: Staging,
+    files: &[FileEntry],
+    batch: &Batch,
+) -> Result<(Staging, Vec<FileEntry>), StoreError> {
+    let mut lacking = Vec::new();
+    for file in files {
+        if !(staging.add_from(batch, file)? || staging.reuse(file)? || staging.add_if_complete(file)?) {
+            lacking.push(file.clone());
+        }
+    }
+    Ok((staging, lacking))
+}
+
+/// Downloads one of the [`batch::groups`] from the first source that has any of its files, and removes the sources before
+/// that one. The batch is empty if there is no such source, or if the group has only one file.
+pub async fn download_batch(sources: &mut Vec<Peer>, files: &[FileEntry]) -> Batch {
+    let digests = Vec::from_iter(files.iter().map(|file| file.blake3).collect::<BTreeSet<_>>());
+    while files.len() > 1 && !sources.is_empty() {
+        match sources[0].batch(&digests).await {
+            Ok(batch) if batch.digests().any(|digest| digests.contains(digest)) => return batch,
+            Ok(_) => {}
+            Err(error) => tracing::debug!(%error, "failed to fetch a batch of files from a peer"),
+        }
+        sources.remove(0);
+    }
+    Batch::default()
 }
 
 async fn blocking<T: Send + 'static>(
@@ -333,7 +366,7 @@ async fn append(
     had: u64,
 ) -> Result<Result<(), PeerError>, StoreError> {
     let io = |doing| crate::disk::fsx::context(doing, part);
-    let mut out = OpenOptions::new().create(true).append(true).open(part).await.map_err(io("open"))?;
+    let out = OpenOptions::new().create(true).append(true).open(part).await.map_err(io("open"))?;
     if out.metadata().await.map_err(io("inspect"))?.len() > had {
         out.set_len(had).await.map_err(io("truncate"))?;
     }
@@ -345,13 +378,13 @@ async fn append(
         Err(e) => return Ok(Err(e)),
     };
     let mut bytes = std::pin::pin!(response.bytes_stream().take_until(peer.stopped()));
-    let mut size = had;
+    let (mut out, mut size) = (ChunkWriter::new(out.into_std().await), had);
     while let Some(chunk) = bytes.next().await {
         let broken = |why: String| PeerError::Unreachable { peer: peer.address().into(), why };
         let chunk = match chunk {
             Ok(chunk) => chunk,
             Err(e) => {
-                out.flush().await.map_err(io("write"))?;
+                out.finish().await.map_err(io("write"))?;
                 return Ok(Err(broken(e.to_string())));
             }
         };
@@ -360,9 +393,9 @@ async fn append(
             // The response is longer than the file. Stop here, and leave the decision to the size and hash checks.
             break;
         }
-        out.write_all(&chunk).await.map_err(io("write"))?;
+        out = out.write(chunk).await.map_err(io("write"))?;
     }
-    out.flush().await.map_err(io("write"))?;
+    out.finish().await.map_err(io("write"))?;
     if size < file.size {
         let why = format!("`{}` ended after {size} of {} bytes", file.path, file.size);
         return Ok(Err(PeerError::Unreachable { peer: peer.address().into(), why }));

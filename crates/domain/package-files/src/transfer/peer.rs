@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
 use reqwest::header::{self, HeaderMap, HeaderValue};
 use reqwest::{Client, RequestBuilder, Response, StatusCode};
 use serde::de::DeserializeOwned;
@@ -10,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::adopt::inspect::Finding;
 use crate::package::digest::Digest;
+use crate::transfer::batch::Batch;
 use crate::transfer::transport::{Transport, describe};
 
 /// How long a peer may take to accept a connection.
@@ -200,6 +202,15 @@ impl Peer {
         let request = self.peers.client.get(self.url(&format!("/blobs/{digest}")));
         let request = if insist { request.header(INSIST_HEADER, "1") } else { request };
         self.bytes_from(request, offset).await
+    }
+
+    /// Downloads those of the files with these hashes that the peer has and that fit into one batch.
+    pub(crate) async fn batch(&self, digests: &[Digest]) -> Result<Batch, PeerError> {
+        let response = self.send(self.peers.client.post(self.url("/blobs/batch")).json(digests)).await?;
+        let chunks = self.accept(response).await?.bytes_stream().take_until(self.stopped());
+        let received = Batch::receive(chunks, IDLE_TIMEOUT).await;
+        received
+            .map_err(|error| PeerError::Unreachable { peer: self.address.clone(), why: error.to_string() })
     }
 
     /// Returns how many bytes of each file the peer has for the upload `op`, in the order of the manifest.

@@ -32,7 +32,7 @@ impl CopyBackup {
             for package in &backup.index.packages {
                 let manifest = backup.manifest(package)?;
                 draft.add_manifest(&manifest).await?;
-                for file in manifest.files() {
+                for file in draft.reuse_files(&manifest).await? {
                     draft.add_file(file, async |output| backup.copy_file(file, output)).await?;
                 }
             }

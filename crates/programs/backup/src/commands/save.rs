@@ -12,7 +12,7 @@ use bytes::{Buf as _, Bytes};
 use clap::Args;
 use ctl_client::{
     cli::Globals,
-    client::{Dispatchers, PackageFile},
+    client::{Dispatchers, Downloads, PackageFile},
     exit::{CommandResult, Failure},
     show,
     store::{
@@ -35,7 +35,7 @@ use crate::{
     inventory::{self, Inventory, is_obsolete},
     reader::copy_snapshot,
     storage::Location,
-    writer::{Draft, Output, Writer},
+    writer::{Draft, Writer},
 };
 
 const ABOUT: &str = "\
@@ -190,27 +190,34 @@ impl Attempt<'_> {
     ) -> Result<(), Failure> {
         let key = ManifestKey { digest: package.manifest.to_string() }.encode();
         let manifest = manifest.ok_or_else(|| Failure::failed(format!("{key} is missing or damaged")))?;
-        for file in manifest.files() {
-            draft.add_file(file, async |output| self.download(package, file, output).await).await?;
+        let lacking = draft.reuse_files(&manifest).await?;
+        if !lacking.is_empty() {
+            self.download(draft, package, &lacking).await?;
         }
         draft.add_manifest(&manifest).await
     }
 
     async fn download(
         &mut self,
+        draft: &mut Draft<'_>,
         package: &PackageEntry,
-        file: &FileEntry,
-        to: &mut Output,
+        files: &[&FileEntry],
     ) -> Result<(), Failure> {
         let dispatchers = match &self.dispatchers {
             Some(dispatchers) => dispatchers,
             None => self.dispatchers.insert(self.globals.client().dispatchers().await?),
         };
-        let hash = file.blake3.to_string();
+        let hashes: Vec<_> = files.iter().map(|file| file.blake3.to_string()).collect();
         // With `op`, a package that is being removed is served too.
-        let op = Some(package.op.as_str());
-        let wanted = PackageFile { package: &package.id, op, path: &file.path, size: file.size, hash: &hash };
-        dispatchers.download_into(&wanted, to).await
+        let (package, op) = (&package.id, Some(package.op.as_str()));
+        let wanted: Vec<_> = (files.iter().zip(&hashes))
+            .map(|(file, hash)| PackageFile { package, op, path: &file.path, size: file.size, hash })
+            .collect();
+        let mut downloads = Downloads::new(dispatchers, &wanted);
+        for file in files {
+            draft.add_file(file, async |output| downloads.next_into(output).await).await?;
+        }
+        Ok(())
     }
 }
 

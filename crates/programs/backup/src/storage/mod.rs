@@ -159,10 +159,17 @@ enum Target {
 
 impl NewFile {
     /// Makes the file durable.
-    pub(crate) fn finish(mut self) -> Result<(), Failure> {
-        match &mut self.target {
-            Target::File(file) => file.sync_all().map_err(at(&self.location))?,
-            Target::Object(upload) => upload.finish()?,
+    pub(crate) fn finish(self) -> Result<(), Failure> {
+        if let Target::File(file) = &self.target {
+            file.sync_all().map_err(at(&self.location))?;
+        }
+        self.finish_unsynced()
+    }
+
+    /// Completes the file. The caller must sync a local one.
+    pub(crate) fn finish_unsynced(mut self) -> Result<(), Failure> {
+        if let Target::Object(upload) = &mut self.target {
+            upload.finish()?;
         }
         self.is_finished = true;
         Ok(())

@@ -6,11 +6,11 @@
 
 use std::{
     fs::{self, File},
-    io,
+    io::{self, Write as _},
 };
 
 use ctl_client::exit::{CONFLICT, Failure};
-use package_files::Digest;
+use package_files::{Digest, SyncQueue};
 
 use super::{Blob, Repository, Staged, reject_backup};
 use crate::{
@@ -35,6 +35,8 @@ pub(crate) struct Directory {
     /// The backups and the abandoned drafts whose files may be reused. The last is tried first.
     earlier: Vec<Location>,
     draft: Option<Location>,
+    /// The blobs of the draft that are not durable yet.
+    unsynced: SyncQueue,
     _lock: File,
 }
 
@@ -52,7 +54,14 @@ impl Directory {
         }
         let names = location.directories()?.into_iter().filter(|name| catalog::is_name(name));
         let earlier = names.map(|name| location.join(&name)).collect();
-        Ok(Self { location: location.clone(), partial, earlier, draft: None, _lock: lock })
+        Ok(Self {
+            location: location.clone(),
+            partial,
+            earlier,
+            draft: None,
+            unsynced: SyncQueue::default(),
+            _lock: lock,
+        })
     }
 }
 
@@ -80,6 +89,7 @@ impl Repository for Directory {
                 let _ = fs::remove_file(abandoned.join(&format!("{SNAPSHOT}{suffix}")));
             }
             self.earlier.push(abandoned);
+            self.unsynced = SyncQueue::default();
         }
         let backup = self.draft.insert(self.partial.join(&self.earlier.len().to_string())).clone();
         [MANIFESTS, FILES].iter().try_for_each(|part| create_dirs(backup.join(part).as_ref()))?;
@@ -100,19 +110,22 @@ impl Repository for Directory {
             hash
         };
         let Some(hash) = self.earlier.iter().rev().find_map(take) else { return Ok(false) };
-        sync(to.as_ref())?;
         self.add(staged, blob, hash).map(|()| true)
     }
 
     fn add(&mut self, staged: &Staged, blob: &Blob, hash: Digest) -> Result<(), Failure> {
-        match blob.hash {
-            Some(_) => Ok(()),
-            None => staged.blobs.join(&format!("{}{CHECKSUM}", blob.path)).write(hash.to_string().as_bytes()),
+        let path = staged.blobs.as_ref().join(&blob.path);
+        if blob.hash.is_none() {
+            let checksum = staged.blobs.as_ref().join(format!("{}{CHECKSUM}", blob.path));
+            local::create_file(&checksum)?.write_all(hash.to_string().as_bytes()).map_err(at(&checksum))?;
+            self.unsynced.push(checksum, CHECKSUM_BYTES as u64).map_err(at(&self.location))?;
         }
+        self.unsynced.push(path, blob.size).map_err(at(&self.location))
     }
 
     fn publish(&mut self, staged: &Staged, index: &mut Index, target: &Location) -> Result<(), Failure> {
         let backup = &staged.backup;
+        self.unsynced.flush().map_err(at(&self.location))?;
         index.write(backup)?;
         [&backup.join(MANIFESTS), &backup.join(FILES), backup].iter().try_for_each(|it| sync(it.as_ref()))?;
         fs::rename(backup, target).map_err(at(target))?;

@@ -8,7 +8,7 @@ mod marker;
 mod output;
 mod prefix;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use ctl_client::{
     client::Sink as _,
@@ -53,7 +53,7 @@ trait Repository {
     /// Adds a blob that is already stored to the staged backup. Returns false if it has to be written.
     fn reuse(&mut self, staged: &Staged, blob: &Blob) -> Result<bool, Failure>;
 
-    /// Notes that a blob was written, and that its stored bytes have this hash.
+    /// Notes that a blob was written, and that its stored bytes have this hash. It is durable once the backup is published.
     fn add(&mut self, staged: &Staged, blob: &Blob, hash: Digest) -> Result<(), Failure>;
 
     /// Writes the index, and makes the backup appear as `target`.
@@ -166,40 +166,62 @@ impl Draft<'_> {
         Blob { path: blob_path(directory, name, name_key), size, hash: name_key.is_none().then_some(hash) }
     }
 
-    /// Adds a blob, and calls `fill` for its content unless it is already stored.
-    async fn add(
+    /// Adds a blob that is not stored yet, with the content that `fill` writes.
+    async fn write(
         &mut self,
         blob: Blob,
         fill: impl AsyncFnOnce(&mut Output) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        if self.writer.repository.reuse(&self.staged, &blob)? {
-            return Ok(());
-        }
         let location = self.staged.blobs.join(&blob.path);
         let mut output = Output::new(location, blob.size, self.writer.recipients.clone());
         fill(&mut output).await?;
-        self.writer.repository.add(&self.staged, &blob, output.finish()?)
+        self.writer.repository.add(&self.staged, &blob, output.finish_unsynced()?)
     }
 
     pub(crate) async fn add_manifest(&mut self, manifest: &Manifest) -> Result<(), Failure> {
         let bytes = manifest.to_json();
         let blob = self.blob(MANIFESTS, &manifest.digest(), bytes.len() as u64, Digest::of(&bytes));
-        self.add(blob, async |output| output.append(&bytes)).await
+        if self.writer.repository.reuse(&self.staged, &blob)? {
+            return Ok(());
+        }
+        self.write(blob, async |output| output.append(&bytes)).await
     }
 
-    /// Adds a package file. `fill` must fail unless it has written exactly that file.
+    /// Adds those files of a package that are stored already. Returns the others, with one file for each hash.
+    pub(crate) async fn reuse_files<'m>(
+        &mut self,
+        manifest: &'m Manifest,
+    ) -> Result<Vec<&'m FileEntry>, Failure> {
+        let (mut lacking, mut seen) = (Vec::new(), HashSet::new());
+        for file in manifest.files() {
+            if self.sizes.contains_key(&file.blake3) || !seen.insert(file.blake3) {
+                continue;
+            }
+            let blob = self.blob(FILES, &file.blake3, file.size, file.blake3);
+            if self.writer.repository.reuse(&self.staged, &blob)? {
+                self.note_file(file).await;
+            } else {
+                lacking.push(file);
+            }
+        }
+        Ok(lacking)
+    }
+
+    /// Adds a file that [`Self::reuse_files`] has returned. `fill` must fail unless it has written exactly that file.
     pub(crate) async fn add_file(
         &mut self,
         file: &FileEntry,
         fill: impl AsyncFnOnce(&mut Output) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        if !self.sizes.contains_key(&file.blake3) {
-            self.add(self.blob(FILES, &file.blake3, file.size, file.blake3), fill).await?;
-            self.sizes.insert(file.blake3, file.size);
-            // Hashing blocks, so let a signal be handled between files.
-            tokio::task::yield_now().await;
-        }
+        self.write(self.blob(FILES, &file.blake3, file.size, file.blake3), fill).await?;
+        self.note_file(file).await;
         Ok(())
+    }
+
+    async fn note_file(&mut self, file: &FileEntry) {
+        self.sizes.insert(file.blake3, file.size);
+        // Hashing blocks, so let a signal be handled between files.
+        tokio::task::yield_now().await;
     }
 
     /// Completes the index and the backup, and returns both.

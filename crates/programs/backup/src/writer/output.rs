@@ -56,14 +56,23 @@ impl Output {
         })
     }
 
-    /// Makes the file durable, and returns the hash of its stored bytes.
-    pub(crate) fn finish(mut self) -> Result<Digest, Failure> {
-        let Hashed(file, hasher) = *match self.take_stream()? {
-            Stream::Plain(file) => file,
-            Stream::Encrypted(stream) => stream.finish().map_err(of_io(&self.location))?,
-        };
-        file.finish()?;
+    /// Makes the file durable.
+    pub(crate) fn finish(self) -> Result<(), Failure> {
+        self.into_file()?.0.finish()
+    }
+
+    /// Completes a file that its repository will sync, and returns the hash of its stored bytes.
+    pub(super) fn finish_unsynced(self) -> Result<Digest, Failure> {
+        let Hashed(file, hasher) = *self.into_file()?;
+        file.finish_unsynced()?;
         Ok(hasher.finalize().into())
+    }
+
+    fn into_file(mut self) -> Result<Box<Hashed>, Failure> {
+        match self.take_stream()? {
+            Stream::Plain(file) => Ok(file),
+            Stream::Encrypted(stream) => stream.finish().map_err(of_io(&self.location)),
+        }
     }
 }
 

@@ -17,6 +17,8 @@ use crate::exit::{Failure, UNAVAILABLE};
 
 /// The records are read again after this long without an event, in case the watch has stalled.
 const MAX_SILENCE: Duration = Duration::from_secs(30);
+/// How long one request waits for a change. It also bounds how long a frozen dispatcher delays a waiting command.
+const LONG_POLL: Duration = Duration::from_secs(10);
 /// How often the records are read while no dispatcher can report changes.
 const POLL_WITHOUT_WATCH: Duration = Duration::from_millis(500);
 /// How long a waiting command retries while the store is unavailable.
@@ -40,7 +42,7 @@ impl Changes {
                         .await;
                 }
                 Self::Dispatchers(dispatchers, limit) => loop {
-                    match dispatchers.poll(scope, revision, *limit).await {
+                    match dispatchers.poll(scope, revision, LONG_POLL, *limit).await {
                         Ok(false) => {}
                         Ok(true) => break,
                         // The caller's next read reports the error if it lasts.
@@ -51,6 +53,18 @@ impl Changes {
         };
         // A timeout is not an error: the caller reads again either way.
         let _ = timeout(MAX_SILENCE, changed).await;
+    }
+
+    /// Like [`Self::after`], and also returns after `time`. Cancelling a request instead would close its connection.
+    pub(super) async fn within(&self, time: Duration, scope: &Scope, revision: Revision) {
+        match self {
+            Self::Store(_) => drop(timeout(time, self.after(scope, revision)).await),
+            Self::Dispatchers(dispatchers, limit) => {
+                if dispatchers.poll(scope, revision, time, *limit).await.is_err() {
+                    sleep(POLL_WITHOUT_WATCH).await;
+                }
+            }
+        }
     }
 }
 

@@ -40,7 +40,7 @@ pub use self::{
     job_name::{JobName, LONG_PREFIX, SHORT_PREFIX},
     nodes::{NodeState, NodeSummary, Presence},
     raw::RawStore,
-    rest::{Dispatchers, PackageFile, Sink},
+    rest::{Dispatchers, Downloads, PackageFile, Sink},
     runs::{Report, find_job},
     source::{load_at, load_from},
     tokens::TokenSummary,

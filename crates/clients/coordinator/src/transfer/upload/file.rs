@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use axum::body::BodyDataStream;
 use futures_util::StreamExt;
-use package_files::{Digest, FileEntry, PartWriter, StoreError};
+use package_files::batch::BatchError;
+use package_files::{Digest, FileEntry, PartWriter, Staging, StoreError};
 use thiserror::Error;
 use tokio::sync::{Mutex as AsyncMutex, mpsc};
 use tokio::time::{Instant, timeout};
@@ -50,6 +51,9 @@ pub(crate) enum UploadError {
     /// The create has ended, or a later upload of the same file has replaced this one.
     #[error("the create has ended, or another request is uploading the same file")]
     Over,
+    /// A batch of files is malformed or was interrupted. None of its files is kept.
+    #[error(transparent)]
+    Batch(#[from] BatchError),
     /// The disk failed.
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -75,7 +79,7 @@ impl Upload {
     /// Receives a file from `offset` on, and returns the number of bytes stored. If that is the file's size, its hash
     /// has been verified. A disk error fails the whole create.
     pub(crate) async fn receive(
-        &self,
+        self: &Arc<Self>,
         node: &str,
         digest: Digest,
         offset: u64,
@@ -83,14 +87,13 @@ impl Upload {
     ) -> Result<u64, UploadError> {
         let outcome = self.try_receive(digest, offset, body).await;
         if let Err(UploadError::Store(error)) = &outcome {
-            self.state.lock().failed = Some(format!("node {node} failed: {error}"));
-            self.changed.notify_one();
+            self.fail(node, error);
         }
         outcome
     }
 
     async fn try_receive(
-        &self,
+        self: &Arc<Self>,
         digest: Digest,
         offset: u64,
         body: BodyDataStream,
@@ -101,7 +104,7 @@ impl Upload {
             () = self.over(&sender) => return Err(UploadError::Over),
             write_lock = sender.write_lock.lock() => write_lock,
         };
-        if !self.state.lock().wanted.contains_key(&digest) {
+        if !self.is_wanted(&digest) {
             return Ok(entry.size);
         }
         let received = self.received(&digest);
@@ -112,7 +115,7 @@ impl Upload {
         if outcome < entry.size {
             return Ok(outcome);
         }
-        match self.take(&digest).await {
+        match self.take(vec![digest], Staging::add_part).await {
             Ok(()) => Ok(entry.size),
             Err(StoreError::Hash { expected, found, .. }) => Err(UploadError::Hash { expected, found }),
             Err(error) => Err(error.into()),

@@ -1,6 +1,7 @@
 //! Receives the files of a package whose manifest is known. The client sends only the missing files, by hash, and
 //! can resume an interrupted transfer.
 
+mod batch;
 mod file;
 #[cfg(test)]
 mod tests;
@@ -11,7 +12,8 @@ use std::sync::Arc;
 
 use client_runtime::blocking::blocking;
 use futures_util::future::join_all;
-use package_files::fetch::download_part_from;
+use package_files::batch::groups;
+use package_files::fetch::{download_batch, download_part_from};
 use package_files::peer::Peers;
 use package_files::{Digest, FileEntry, Manifest, PackageStore, Sealed, Staging, StoreError};
 use parking_lot::Mutex;
@@ -58,6 +60,8 @@ pub(crate) type Holders = BTreeMap<Digest, Vec<String>>;
 pub(crate) struct Upload {
     op: String,
     manifest: Manifest,
+    /// The files of the manifest, by hash.
+    entries: HashMap<Digest, Vec<FileEntry>>,
     /// The hashes that the client need not send if a node has them.
     reusable: BTreeSet<Digest>,
     parts: HashMap<Digest, PathBuf>,
@@ -102,6 +106,7 @@ impl Upload {
         };
         Ok(Self {
             op: op.to_owned(),
+            entries: entries_of(&manifest),
             manifest,
             reusable,
             parts,
@@ -171,25 +176,20 @@ impl Upload {
                 Err(error) => tracing::info!(%error, "failed to ask a node which files it has"),
             }
         }
-        holders.retain(|digest, _| wanted.contains(digest));
+        holders.retain(|digest, _| wanted.binary_search(digest).is_ok());
         self.state.lock().from_nodes = holders.keys().copied().collect();
         holders
     }
 
     /// Fetches what other nodes have, waits for the rest from the client, and seals the tree.
     pub(crate) async fn complete(
-        &self,
+        self: &Arc<Self>,
         peers: &Peers,
         node: &str,
         holders: Holders,
         deadline: Instant,
     ) -> Result<Sealed, CreateError> {
-        let fetched = async {
-            for (digest, sources) in holders {
-                self.fetch(peers, &digest, &sources).await?;
-            }
-            Ok::<_, StoreError>(())
-        };
+        let fetched = self.fetch_all(peers, holders);
         let waited =
             async { tokio::try_join!(async { fetched.await.map_err(CreateError::from) }, self.wait()) };
         match Box::pin(timeout_at(deadline, waited)).await {
@@ -206,11 +206,36 @@ impl Upload {
         Ok(blocking(move || staging.seal()).await?)
     }
 
-    async fn fetch(&self, peers: &Peers, digest: &Digest, sources: &[String]) -> Result<(), StoreError> {
-        let Some((part, entry)) = self.parts.get(digest).zip(self.entry(digest)) else { return Ok(()) };
+    /// Fetches the files that other nodes have. Small files that the same nodes have share a request.
+    async fn fetch_all(self: &Arc<Self>, peers: &Peers, holders: Holders) -> Result<(), StoreError> {
+        let mut by_sources = BTreeMap::<Vec<String>, Vec<FileEntry>>::new();
+        for (digest, sources) in holders {
+            by_sources.entry(sources).or_default().extend(self.entry(&digest).cloned());
+        }
+        for (sources, files) in by_sources {
+            let mut batch_sources = sources.iter().map(|address| peers.at(address)).collect();
+            for files in groups(&files, |file| file.size) {
+                self.take_batch(download_batch(&mut batch_sources, files).await).await?;
+                for file in files {
+                    self.fetch(peers, file, &sources).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Fetches one file, unless it has arrived already.
+    async fn fetch(
+        self: &Arc<Self>,
+        peers: &Peers,
+        entry: &FileEntry,
+        sources: &[String],
+    ) -> Result<(), StoreError> {
+        let digest = &entry.blake3;
+        let Some(part) = self.parts.get(digest).filter(|_| self.is_wanted(digest)) else { return Ok(()) };
         let here = download_part_from(peers, sources, entry, part).await?;
         if here {
-            match self.take(digest).await {
+            match self.take(vec![*digest], Staging::add_part).await {
                 Ok(()) => return Ok(()),
                 Err(StoreError::Hash { .. }) => {
                     tracing::warn!(
@@ -227,7 +252,17 @@ impl Upload {
     }
 
     fn entry(&self, digest: &Digest) -> Option<&FileEntry> {
-        self.manifest.files().iter().find(|file| file.blake3 == *digest)
+        self.entries.get(digest)?.first()
+    }
+
+    fn is_wanted(&self, digest: &Digest) -> bool {
+        self.state.lock().wanted.contains_key(digest)
+    }
+
+    /// Fails the create with a disk error of this node.
+    fn fail(&self, node: &str, error: &StoreError) {
+        self.state.lock().failed = Some(format!("node {node} failed: {error}"));
+        self.changed.notify_one();
     }
 
     /// Waits until no file is missing. Fails after a disk error, or if the client stays idle.
@@ -254,49 +289,49 @@ impl Upload {
         }
     }
 
-    /// Verifies a completely received file, and stages it at every path that has its hash.
-    async fn take(&self, digest: &Digest) -> Result<(), StoreError> {
-        let entries: Vec<FileEntry> =
-            self.manifest.files().iter().filter(|file| file.blake3 == *digest).cloned().collect();
-        let mut guard = self.staging.lock().await;
-        let Some(mut staging) = guard.take() else { return Ok(()) };
-        let (back, taken) = blocking(move || {
-            let taken = take_part(&mut staging, &entries);
-            (staging, taken)
+    /// Stages each of these files that is still missing, at every path that has its hash. `add` verifies it and stages it at
+    /// the first path. The work completes even if the caller is cancelled, as when its client disconnects.
+    async fn take(
+        self: &Arc<Self>,
+        digests: Vec<Digest>,
+        add: impl Fn(&mut Staging, &FileEntry) -> Result<(), StoreError> + Send + 'static,
+    ) -> Result<(), StoreError> {
+        let upload = self.clone();
+        blocking(move || {
+            let mut staging = upload.staging.blocking_lock();
+            let Some(staging) = staging.as_mut() else { return Ok(()) };
+            for digest in digests.iter().filter(|digest| upload.is_wanted(digest)) {
+                let Some([first, others @ ..]) = upload.entries.get(digest).map(Vec::as_slice) else {
+                    continue;
+                };
+                add(staging, first)?;
+                for other in others {
+                    staging.reuse(other)?;
+                }
+                upload.note_staged(digest);
+            }
+            Ok(())
         })
-        .await;
-        *guard = Some(back);
-        taken?;
+        .await
+    }
+
+    fn note_staged(&self, digest: &Digest) {
         let mut state = self.state.lock();
         state.wanted.remove(digest);
         state.from_nodes.remove(digest);
-        drop(state);
-        self.changed.notify_one();
+        if state.wanted.is_empty() {
+            self.changed.notify_one();
+        }
         tracing::debug!(op = self.op, %digest, "file received");
-        Ok(())
     }
 }
 
-/// Stages the received file at the first path, and reuses its blob for the others.
-fn take_part(staging: &mut Staging, entries: &[FileEntry]) -> Result<(), StoreError> {
-    let Some((first, others)) = entries.split_first() else { return Ok(()) };
-    staging.add_part(first)?;
-    for other in others {
-        staging.reuse(other)?;
+fn entries_of(manifest: &Manifest) -> HashMap<Digest, Vec<FileEntry>> {
+    let mut entries = HashMap::<_, Vec<_>>::new();
+    for file in manifest.files() {
+        entries.entry(file.blake3).or_default().push(file.clone());
     }
-    Ok(())
-}
-
-/// Stages a file that this node copied completely before it took the create over. Returns false if there is none.
-fn take_complete_part(staging: &mut Staging, file: &FileEntry) -> Result<bool, StoreError> {
-    if !std::fs::metadata(staging.part(file)).is_ok_and(|part| part.len() >= file.size) {
-        return Ok(false);
-    }
-    match staging.add_part(file) {
-        Ok(()) => Ok(true),
-        Err(StoreError::Hash { .. }) => Ok(false),
-        Err(error) => Err(error),
-    }
+    entries
 }
 
 type Staged = (Staging, BTreeMap<Digest, u64>, HashMap<Digest, PathBuf>);
@@ -315,12 +350,8 @@ fn stage(
         if wanted.contains_key(&file.blake3) || (reusable.contains(&file.blake3) && staging.reuse(file)?) {
             continue;
         }
-        if file.size == 0 && file.blake3 == Digest::of(b"") {
-            let empty = staging.create_file(&file.path)?;
-            staging.add(empty)?;
-            continue;
-        }
-        if take_complete_part(&mut staging, file)? {
+        // This node may have copied the file completely before it took the create over.
+        if staging.add_if_complete(file)? {
             reusable.insert(file.blake3);
             continue;
         }

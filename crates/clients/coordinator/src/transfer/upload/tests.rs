@@ -27,6 +27,7 @@ fn upload(dir: &std::path::Path) -> (Arc<Upload>, Digest) {
     let upload = Upload {
         reusable: Default::default(),
         op: "op".into(),
+        entries: entries_of(&manifest),
         manifest,
         parts: HashMap::from([(digest, dir.join("part"))]),
         staging: AsyncMutex::new(None),

@@ -6,7 +6,7 @@ use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use flink_api::RestError;
 use flink_api::cluster::ClusterError;
-use http::{HeaderMap, StatusCode};
+use http::StatusCode;
 use records::Scope;
 use records::keys::JarKey;
 
@@ -16,7 +16,7 @@ use crate::error::{ApiError, needs_flink};
 use crate::flink_proxy;
 use crate::flink_proxy::jars::name_on_flink;
 use crate::params::{actor_of, jar_id_in_path, raw_path};
-use crate::services::download::file_of;
+use crate::services::download::{Wanted, files_of};
 use crate::state::AppState;
 use crate::state::capacity::Caller;
 
@@ -47,7 +47,7 @@ pub(crate) async fn run_application(
     }
     let key = JarKey { jar: id.clone() };
     let jar = app.fresh(Scope::default().and_key(&key)).await?.get(&key)?.ok_or_else(|| missing_jar(&id))?;
-    let file = file_of(&app, &actor, &jar.package, None, &jar.digest, HeaderMap::new()).await?;
+    let file = files_of(&app, &actor, &jar.package, None, Wanted::file(&jar.digest)).await?;
     let submitted = flink.run_application(&name_on_flink(&id), file.into_body(), &query, body).await;
     Ok(submitted.unwrap_or_else(failed))
 }

@@ -8,7 +8,7 @@ use client_runtime::body::{SpooledFile, form_error, is_multipart};
 use client_runtime::now_ms;
 use flink_api::answers::{JarEntry, JarFile, JarList, JarUploaded};
 use flink_api::{RestError, respond, upload};
-use http::{HeaderMap, StatusCode};
+use http::StatusCode;
 use kv_client::TypedKey as _;
 use records::keys::{JarKey, PackageKey};
 use records::packages::{AddJar, add_jar, delete_jar, jars, ready_package};
@@ -26,7 +26,7 @@ use crate::flink_proxy;
 use crate::params::{actor_of, freshness_of, jar_id_in_path, raw_path};
 use crate::public_url::PublicUrl;
 use crate::services::created::with_created;
-use crate::services::download::file_of;
+use crate::services::download::{Wanted, files_of};
 use crate::services::holders::warn_if_under_replicated;
 use crate::services::jar_packages;
 use crate::services::jar_packages::JarPackage;
@@ -231,7 +231,7 @@ pub(crate) async fn plan(
     let _permit = app.upload_permit(Caller::of(&request)).await?;
     let (actor, query) = (actor_of(&request), request.uri().query().unwrap_or_default().to_owned());
     let request = json_body(request).await?;
-    let file = file_of(&app, &actor, &jar.package, None, &jar.digest, HeaderMap::new()).await?;
+    let file = files_of(&app, &actor, &jar.package, None, Wanted::file(&jar.digest)).await?;
     if !file.status().is_success() {
         return Ok(file);
     }

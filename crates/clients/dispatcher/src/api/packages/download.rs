@@ -1,15 +1,18 @@
-//! Handles `GET /icp/:name/:version/files/:hash`, which downloads one file of a package.
+//! Handles the downloads of a package's files, one at a time or in batches.
 
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use http::header;
+use package_files::batch::MAX_FILES;
 use records::PackageId;
-use rest_types::ErrorResponse;
+use rest_types::{ErrorResponse, WantedFiles};
 
 use crate::api::openapi::inputs::{Binary, PackagePath};
-use crate::error::ApiError;
+use crate::body::typed_body;
+use crate::error::{ApiError, bad_request};
+use crate::limits::MAX_JSON_BYTES;
 use crate::params::{actor_of, parameters_of};
-use crate::services::download::file_of;
+use crate::services::download::{Wanted, files_of};
 use crate::state::AppState;
 
 /// Downloads one file of a package.
@@ -40,5 +43,36 @@ pub(crate) async fn file(
         .map(|range| (header::RANGE, range.clone()))
         .into_iter()
         .collect();
-    file_of(&app, &actor_of(&request), &package, query.get("op"), &digest, range).await
+    files_of(&app, &actor_of(&request), &package, query.get("op"), Wanted::File { digest: &digest, range })
+        .await
+}
+
+/// Downloads several small files of a package.
+///
+/// The response is a batch of at most 1 MiB: for each file its size, as four bytes in big-endian order, and then its content.
+/// Identify each file by its hash. A file that does not fit, or that the node lacks, is left out; download it alone.
+#[utoipa::path(post, path = "/icp/{name}/{version}/files", tag = "packages", operation_id = "icp_files",
+    params(PackagePath,
+        ("op" = Option<String>, Query, description = "The package's operation id. With it, a REMOVING package is served too")),
+    request_body = WantedFiles,
+    responses((status = 200, description = "The batch", content_type = "application/octet-stream", body = inline(Binary)),
+        (status = 400, description = "The body is malformed, or has more than 256 hashes", body = ErrorResponse),
+        (status = 403, description = "The package has the files of a job that the caller may not change", body = ErrorResponse),
+        (status = 404, description = "The package does not exist or does not contain one of the files", body = ErrorResponse),
+        (status = 409, description = "UNIT_NOT_READY", body = ErrorResponse),
+        (status = 502, description = "No live node could provide a batch", body = ErrorResponse)))]
+pub(crate) async fn batch(
+    State(app): State<AppState>,
+    Path((name, version)): Path<(String, String)>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let package = PackageId::new(&name, &version)?;
+    let (query, actor) = (parameters_of(&request, &["op"])?, actor_of(&request));
+    let WantedFiles { hashes } = typed_body(request, MAX_JSON_BYTES).await?;
+    if hashes.len() > MAX_FILES {
+        return Err(
+            bad_request(format!("hashes: expected at most {MAX_FILES}, found {}", hashes.len())).into()
+        );
+    }
+    files_of(&app, &actor, &package, query.get("op"), Wanted::Batch(&hashes)).await
 }

@@ -1,15 +1,16 @@
 //! Receives the files of a package whose file list was sent first.
 //!
-//! The client uploads each missing file. Any dispatcher forwards it to the coordinator of the create.
+//! The client uploads the missing files, alone or in batches. Any dispatcher forwards them to the coordinator of the create.
 
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
+use client_runtime::node_api::{ForwardError, NodeError};
 use flink_api::{RestError, respond};
 use http::StatusCode;
 use records::keys::{NodeKey, PackageKey, encode_segment, encode_value};
 use records::record::{Package, PackageState};
-use records::{PackageId, Scope, nodes};
-use rest_types::{ErrorResponse, Missing, Received};
+use records::{PackageId, Scope, View, nodes};
+use rest_types::{ErrorResponse, Missing, Received, ReceivedFiles};
 
 use crate::api::openapi::inputs::{Binary, PackagePath};
 use crate::api::packages::forward::path_of;
@@ -58,12 +59,57 @@ pub(crate) async fn put_file(
     app.check_submit_enabled()?;
     let package = PackageId::new(&name, &version)?;
     let (op, offset) = op_and_offset(&request, &["op", "offset"])?;
-    let _permit = app.upload_permit(Caller::of(&request)).await?;
-    let address = coordinator_of(&app, &package, &op).await?;
-    let (digest, op) = (encode_segment(&digest), encode_value(&op));
-    let path = format!("{}/files/{digest}?op={op}&offset={offset}", path_of(&package));
-    let response = app.nodes.put_body(&address, &path, request).await;
+    let route = format!("files/{}?op={}&offset={offset}", encode_segment(&digest), encode_value(&op));
     // After a failure the node keeps the bytes that it received, so the client can resume.
+    forward(&app, &package, &op, &route, request).await
+}
+
+/// Uploads several small files of a package that is being created.
+///
+/// The body is a batch of at most 256 files and 1 MiB: for each file its size, as four bytes in big-endian order, and then its
+/// content. The node identifies each file by its hash, and ignores one that is not in the file list.
+#[utoipa::path(put, path = "/icp/{name}/{version}/files", tag = "packages", operation_id = "icp_upload_files",
+    params(PackagePath, ("op" = String, Query, description = "The operation id from the create's response")),
+    request_body(content = inline(Binary), content_type = "application/octet-stream"),
+    responses((status = 200, description = "The files that were stored", body = ReceivedFiles),
+        (status = 400, description = "The batch is malformed or too large, or was interrupted (BROKEN); none of its files was stored", body = ErrorResponse),
+        (status = 404, description = "The operation is unknown", body = ErrorResponse),
+        (status = 409, description = "OVER: the create has ended", body = ErrorResponse)))]
+pub(crate) async fn put_batch(
+    State(app): State<AppState>,
+    Path((name, version)): Path<(String, String)>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    app.check_submit_enabled()?;
+    let package = PackageId::new(&name, &version)?;
+    let (op, _) = op_and_offset(&request, &["op"])?;
+    forward(&app, &package, &op, &format!("files?op={}", encode_value(&op)), request).await
+}
+
+/// Streams the request's body to `route`, below the package's path at the coordinator of the create.
+async fn forward(
+    app: &AppState,
+    package: &PackageId,
+    op: &str,
+    route: &str,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let _permit = app.upload_permit(Caller::of(&request)).await?;
+    // A stale address is harmless, because only a node that runs the upload accepts its files.
+    let cached = coordinator_in(&app.mirror.views().borrow(), package, op).ok();
+    let address = match cached {
+        Some(address) => address,
+        None => coordinator_of(app, package, op).await?,
+    };
+    let response = app.nodes.put_body(&address, &format!("{}/{route}", path_of(package)), request).await;
+    let may_be_stale = match &response {
+        Ok(response) => response.status == StatusCode::NOT_FOUND,
+        Err(error) => matches!(error, ForwardError::Node(NodeError::NotReached { .. })),
+    };
+    if may_be_stale {
+        // The records explain what has become of the create.
+        coordinator_of(app, package, op).await?;
+    }
     let response = response.map_err(RestError::from)?;
     Ok(respond::json(response.status, &response.body))
 }
@@ -77,7 +123,10 @@ fn op_and_offset(request: &Request, known: &[&str]) -> Result<(String, u64), Api
 
 /// Returns the address of the node that coordinates a create.
 async fn coordinator_of(app: &AppState, package: &PackageId, op: &str) -> Result<String, ApiError> {
-    let view = app.fresh(Scope::operation(package)).await?;
+    coordinator_in(&app.fresh(Scope::operation(package)).await?, package, op)
+}
+
+fn coordinator_in(view: &View, package: &PackageId, op: &str) -> Result<String, ApiError> {
     let found = view.get(&PackageKey::new(package))?.filter(|found| found.op == op);
     let Some(found) = found else {
         let text = format!(
@@ -90,7 +139,7 @@ async fn coordinator_of(app: &AppState, package: &PackageId, op: &str) -> Result
     }
     let node = view.get(&NodeKey::new(&found.coordinator.node))?;
     let address = node.and_then(|node| node.value.node_address);
-    match address.filter(|_| nodes::is_alive(&view, &found.coordinator).unwrap_or(false)) {
+    match address.filter(|_| nodes::is_alive(view, &found.coordinator).unwrap_or(false)) {
         Some(address) => Ok(address),
         None => {
             let coordinator = &found.coordinator.node;

@@ -273,6 +273,9 @@ async fn a_local_file_is_read_and_used_only_by_those_who_may_change_its_job() {
     let download = format!("GET /icp/{}/files/{}", file.replace(':', "/"), hash(b"1"));
     for (user, status) in [("viewer", 403), ("bob", 403), ("alice", 200), ("admin", 200)] {
         assert_eq!(cluster.call(user, &download).await.status, status, "{user}");
+        let (batch, wanted) =
+            (format!("POST /icp/{}/files", file.replace(':', "/")), json!({ "hashes": [hash(b"1")] }));
+        assert_eq!(cluster.send_json(user, &batch, &wanted).await.status, status, "{user}");
     }
 
     // Bob's job could print the file. A deployment with the name of alice's schedule gives him no right either.

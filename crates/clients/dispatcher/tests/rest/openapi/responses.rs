@@ -107,6 +107,10 @@ async fn packages_nodes_and_records(checker: &Checker) {
     let file = format!("/icp/listed/1.0.0/files/{digest}?op={op}");
     // This body has the listed size, but the wrong digest.
     checker.call_with("icp_upload_file", &file, 422, &[], b"another one!".to_vec()).await;
+    let batch = format!("/icp/listed/1.0.0/files?op={op}");
+    checker.call_with("icp_upload_files", &batch, 400, &[], b"\0\0\0\x0ccut".to_vec()).await;
+    let unlisted = checker.call_with("icp_upload_files", &batch, 200, &[], b"\0\0\0\x01x".to_vec()).await;
+    assert_eq!(unlisted.json["files"], json!([]));
     checker.call_with("icp_upload_file", &file, 200, &[], content.to_vec()).await;
     let ready = || async {
         let status = checker.cluster.get(D1, "/icp/listed/1.0.0").await;
@@ -120,6 +124,13 @@ async fn packages_nodes_and_records(checker: &Checker) {
     assert_eq!(rest.text.as_str(), "first");
     assert_eq!(rest.headers["content-range"], HeaderValue::from_static("bytes 7-11/12"));
     checker.call_with("icp_file", &file, 416, &[("range", "bytes=99-")], vec![]).await;
+    let wanted = |hashes: &[package_files::Digest]| json!({ "hashes": hashes }).to_string().into_bytes();
+    let batch =
+        checker.call_with("icp_files", "/icp/listed/1.0.0/files", 200, &as_json, wanted(&[digest])).await;
+    assert_eq!(batch.text.as_str(), "\0\0\0\x0clisted first");
+    checker.call_with("icp_files", "/icp/listed/1.0.0/files", 400, &as_json, wanted(&[digest; 257])).await;
+    // The node has this file, but in another package.
+    checker.call_with("icp_files", "/icp/mylib/1.0.0/files", 404, &as_json, wanted(&[digest])).await;
     // Listing, checking and pulling packages.
     checker.call("icp_list", "/icp", 200).await;
     checker.call("icp_versions", "/icp/mylib", 200).await;

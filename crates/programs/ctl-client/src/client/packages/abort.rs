@@ -20,8 +20,6 @@ use crate::{
 const RESERVATION_WAIT: Duration = Duration::from_secs(1);
 /// How long to wait for the nodes to delete their copies.
 const ROLLBACK_WAIT: Duration = Duration::from_secs(5);
-/// Interval between reads of the records.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Aborts the operation `op`, and returns a sentence about the result.
 pub(crate) async fn abort(
@@ -40,14 +38,10 @@ pub(crate) async fn abort(
         }
         _ => {}
     }
-    let until_gone = async {
-        while let Ok(Some(_)) = client.package_of_operation(package, op).await {
-            sleep(POLL_INTERVAL).await;
-        }
-    };
-    match timeout(ROLLBACK_WAIT, until_gone).await {
-        Ok(()) => format!("{package} was not created, and its upload was rolled back"),
-        Err(_) => format!("{package} was not created, and the nodes are still deleting its files"),
+    // The outer timeout also covers the first read.
+    match timeout(ROLLBACK_WAIT, client.await_removal(package, op, ROLLBACK_WAIT)).await {
+        Ok(Ok(true)) => format!("{package} was not created, and its upload was rolled back"),
+        _ => format!("{package} was not created, and the nodes are still deleting its files"),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Creates a package from local files.
 //!
-//! The file list reserves the package. Only the missing files are then uploaded, and the records are polled
+//! The file list reserves the package. Only the missing files are then uploaded, and the records are watched
 //! until the request has an outcome. A failed upload and a signal roll the create back.
 
 use std::time::Duration;
@@ -209,4 +209,4 @@ fn existing(status: PackageStatus) -> Created {
 
 const SINGLE_COPY: &str = "the package is lost if that node fails before another has a copy";
 const STILL_FETCHING: &str = "does not have the package yet and is fetching it in the background";
-const DROPPED: &str = "went down during the deployment; it will fetch the package when it returns";
+const DROPPED: &str = "went down during the create; it will fetch the package when it returns";

@@ -17,6 +17,7 @@ use records::{
     runs::check_package_count,
 };
 use rest_types::RunRequest;
+use retry_policy::Policy;
 
 use super::{
     FileOwner,
@@ -43,7 +44,8 @@ const MIN_BYTES_PER_SECOND: u64 = 100_000;
 const MAX_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How often a file's create may fail on its coordinator, which the dispatcher chooses at random each time.
 const MAX_CREATES: usize = 8;
-const BUSY_POLL: Duration = Duration::from_millis(500);
+/// The pause after such a failure.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The directory among a run's files that extends the node's Flink.
 const FLINK_HOME: &str = "flink-home";
 
@@ -266,6 +268,7 @@ impl RunPackages {
 async fn create_persistently(client: Client<'_>, create: &Create) -> Result<(), Failure> {
     let deadline = Instant::now() + create.timeout;
     let (mut creates, mut has_waited) = (1, false);
+    let mut backoff = Policy::CLIENT.start();
     loop {
         let Err(failure) = create.run(client).await else { return Ok(()) };
         let cause = show::one_line(&failure.to_string());
@@ -274,13 +277,15 @@ async fn create_persistently(client: Client<'_>, create: &Create) -> Result<(), 
         } else if failure.is_server_error() && creates < MAX_CREATES {
             creates += 1;
             eprintln!("warning: {cause}; trying again");
+            tokio::time::sleep(RETRY_DELAY).await;
+            continue;
         } else if !is_passing(client, &create.package, &failure).await {
             return Err(failure);
         } else if !has_waited {
             has_waited = true;
             eprintln!("waiting: {cause}");
         }
-        tokio::time::sleep(BUSY_POLL).await;
+        tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 

@@ -99,7 +99,7 @@ impl Client<'_> {
     }
 
     /// Returns the record of the package that the operation `op` created, or `None` once that is gone.
-    pub async fn package_of_operation(
+    pub(super) async fn package_of_operation(
         self,
         package: &PackageId,
         op: &str,

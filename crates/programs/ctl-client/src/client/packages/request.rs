@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use records::{
     Class, PackageId, Scope, View,
-    keys::{PackageKey, ReqKey},
+    keys::{NodeKey, PackageKey, ReqKey},
     packages::{PackageStatus, package_status, stalled},
     record::ReqOutcome,
 };
@@ -29,8 +29,10 @@ use crate::{
     show,
 };
 
-/// Interval between reads of the create's records.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The pause after a step has failed.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// The longest wait for a change of the records. They do not show that the coordinator needs more files.
+const RECHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// A create request. Its id makes every step idempotent.
 pub(crate) struct Request<'a> {
@@ -79,7 +81,7 @@ impl Request<'_> {
             match watch.unless_lost(self.send_list()).await {
                 Ok(Err(failure)) if failure.is_node_lost() && Instant::now() < self.deadline => {
                     self.progress.retrying(&failure);
-                    sleep(POLL_INTERVAL).await;
+                    sleep(RETRY_DELAY).await;
                 }
                 Ok(response) => return response,
                 Err(lost) => self.coordinator_lost(&lost.node).await,
@@ -108,9 +110,11 @@ impl Request<'_> {
                 Err(_) => return Ok(upload_timed_out(last_failure)),
             }
             let mut is_uploading = !has_sent;
-            missing = match self.load().await? {
-                Some(view) if self.is_ready(&view)? => {
-                    return Ok(if waits { End::Ready(view) } else { End::Uploaded });
+            let mut has_failed = !has_sent;
+            let current = self.load().await?;
+            missing = match &current {
+                Some(view) if self.is_ready(view)? => {
+                    return Ok(if waits { End::Ready(view.clone()) } else { End::Uploaded });
                 }
                 Some(view) => {
                     is_uploading =
@@ -119,12 +123,13 @@ impl Request<'_> {
                     if !waits && !is_uploading {
                         return Ok(End::Uploaded);
                     }
-                    match self.needed(&view, &upload, &mut watch).await {
+                    match self.needed(view, &upload, &mut watch).await {
                         Ok(missing) => missing,
                         // The records tell whether the create has ended.
                         Err(failure) if failure.code == NOT_FOUND || failure.code == CONFLICT => Vec::new(),
                         Err(failure) if failure.code == UNAVAILABLE => {
                             self.progress.retrying(last_failure.insert(failure));
+                            has_failed = true;
                             Vec::new()
                         }
                         Err(failure) => return Ok(End::UploadFailed(failure)),
@@ -135,10 +140,25 @@ impl Request<'_> {
             if Instant::now() >= self.deadline {
                 return Ok(if is_uploading { upload_timed_out(last_failure) } else { End::TimedOut });
             }
-            if missing.is_empty() || !has_sent {
-                sleep(POLL_INTERVAL).await;
+            match current.filter(|_| !has_failed) {
+                Some(view) if missing.is_empty() => Box::pin(self.wait_for_change(&view)).await?,
+                Some(_) => {}
+                None => sleep(RETRY_DELAY).await,
             }
         }
+    }
+
+    /// Waits until the create may have advanced since `view`, or may have lost its coordinator.
+    async fn wait_for_change(&self, view: &View) -> Result<(), Failure> {
+        let key = PackageKey::new(self.package);
+        let mut scope = Scope::default().and_key(&key).and_request(&self.id);
+        if let Some(found) = view.get(&key)? {
+            scope = scope.and_key(&NodeKey::new(&found.coordinator.node));
+        }
+        let changes = self.client.changes()?;
+        // The caller checks the deadline.
+        let _ = timeout_at(self.deadline, changes.within(RECHECK_EVERY, &scope, view.revision())).await;
+        Ok(())
     }
 
     /// Returns the files to send next. Resumes the create first if its coordinator is lost.
@@ -259,5 +279,5 @@ fn upload_timed_out(last_failure: Option<Failure>) -> End {
 
 /// Tells the user how to find out what became of a create.
 pub(crate) fn status_hint(package: &PackageId) -> String {
-    format!("the deployment may still be in progress: check with metactl icp status {package}")
+    format!("the create may still be in progress: check with metactl icp status {package}")
 }

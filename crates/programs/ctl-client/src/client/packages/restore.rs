@@ -1,14 +1,14 @@
 //! Sends all files of a package that exists in the records but has no intact copy left.
 
-use std::time::Duration;
+use std::{fs::File, time::Duration};
 
 use futures_util::{TryStreamExt as _, stream};
+use package_files::read_chunks;
 use records::{PackageId, packages::PackageStatus};
 use reqwest::{
     Body, Method,
     multipart::{Form, Part},
 };
-use tokio_util::io::ReaderStream;
 
 use super::{files::ListedFile, path_of};
 use crate::{
@@ -34,8 +34,9 @@ pub(crate) async fn restore(
 /// Builds the upload form. Files are opened lazily, because a package may have more files than the open file limit.
 fn form(files: &[ListedFile]) -> Form {
     files.iter().fold(Form::new(), |form, file| {
-        let chunks =
-            stream::once(tokio::fs::File::open(file.at.clone())).map_ok(ReaderStream::new).try_flatten();
+        let (at, size) = (file.at.clone(), file.size);
+        let chunks = stream::once(async move { File::open(at).map(|opened| read_chunks(opened, 0..size)) })
+            .try_flatten();
         form.part(
             "file",
             Part::stream_with_length(Body::wrap_stream(chunks), file.size).file_name(file.path.clone()),

@@ -1,15 +1,21 @@
-//! Uploads the missing files, several at a time, each from the offset that the coordinator reports.
+//! Uploads the missing files in several requests at a time. Small files are sent in batches, and each other file from the
+//! offset that the coordinator reports.
 
-use std::{collections::HashMap, time::Duration};
+use std::{
+    collections::HashMap,
+    fs::File,
+    io,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 
 use bytes::Bytes;
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use package_files::{batch, read_chunks};
 use records::{PackageId, keys::encode_value};
-use reqwest::Method;
-use rest_types::{Missing, MissingFile};
-use tokio::io::AsyncSeekExt as _;
+use reqwest::{Method, Response};
+use rest_types::{Missing, MissingFile, Received, ReceivedFiles};
 use tokio::sync::{mpsc, watch};
-use tokio_util::io::ReaderStream;
 
 use super::{files::ListedFile, path_of, progress::Progress};
 use crate::{
@@ -17,10 +23,10 @@ use crate::{
     exit::Failure,
 };
 
-/// Maximum number of concurrent file uploads.
-const MAX_CONCURRENT_FILES: usize = 4;
-/// Size of the read buffer.
-const CHUNK_BYTES: usize = 64 * 1024;
+/// Maximum number of concurrent requests.
+const MAX_CONCURRENT_REQUESTS: usize = 4;
+/// A batch is sent in chunks of this size, whose progress tells a slow link from a stalled one.
+const BATCH_CHUNK_BYTES: usize = 128 * 1024;
 /// Timeout for reading the list of missing files.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -54,8 +60,12 @@ impl<'a> Upload<'a> {
         let total = missing.iter().map(|file| file.size).sum();
         let mut sent: u64 = missing.iter().map(|file| file.received).sum();
         let (count, mut counted) = mpsc::unbounded_channel::<u64>();
-        let sending = stream::iter(missing).map(|file| self.send(dispatchers, file, count.clone()));
-        let mut sending = std::pin::pin!(sending.buffer_unordered(MAX_CONCURRENT_FILES));
+        // A batch has only whole files.
+        let groups = batch::groups(missing, |file| if file.received == 0 { file.size } else { u64::MAX });
+        let uses_batches = AtomicBool::new(true);
+        let sending =
+            stream::iter(groups).map(|group| self.send_group(dispatchers, group, &uses_batches, &count));
+        let mut sending = std::pin::pin!(sending.buffer_unordered(MAX_CONCURRENT_REQUESTS));
         loop {
             tokio::select! {
                 done = sending.next() => match done {
@@ -70,34 +80,89 @@ impl<'a> Upload<'a> {
         }
     }
 
-    async fn send(
+    /// Sends a group as a batch, and then each file that the coordinator has not accepted. If the cause of a batch's failure
+    /// lasts, the upload of a single file reports it.
+    async fn send_group(
+        &self,
+        dispatchers: &Dispatchers,
+        group: &[MissingFile],
+        uses_batches: &AtomicBool,
+        count: &mpsc::UnboundedSender<u64>,
+    ) -> Result<(), Failure> {
+        let mut accepted = Vec::new();
+        if group.len() > 1 && uses_batches.load(Ordering::Relaxed) {
+            match self.send_batch(dispatchers, group).await {
+                Ok(received) => accepted = received,
+                Err(_) => uses_batches.store(false, Ordering::Relaxed),
+            }
+        }
+        // The receiver is dropped when the upload ends.
+        let _ = count.send(accepted.iter().map(|file| file.received).sum());
+        for file in group {
+            if !accepted.iter().any(|received| received.blake3 == file.blake3) {
+                self.send_file(dispatchers, file, count).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn send_batch(
+        &self,
+        dispatchers: &Dispatchers,
+        group: &[MissingFile],
+    ) -> Result<Vec<Received>, Failure> {
+        let paths = group.iter().map(|missing| self.file(missing).map(|file| file.at.clone()));
+        let paths = paths.collect::<Result<Vec<_>, _>>()?;
+        let packed = tokio::task::spawn_blocking(move || batch::pack(paths)).await;
+        let body = packed.map_err(|error| Failure::failed(error.to_string()))?.body;
+        let chunks: Vec<Bytes> = body.chunks(BATCH_CHUNK_BYTES).map(|chunk| body.slice_ref(chunk)).collect();
+        let path = format!("{}/files?op={}", self.path, encode_value(&self.op));
+        let response = put(dispatchers, &path, || Ok(stream::iter(chunks.clone()).map(Ok))).await?;
+        Ok(parse::<ReceivedFiles>(response).await?.files)
+    }
+
+    async fn send_file(
         &self,
         dispatchers: &Dispatchers,
         missing: &MissingFile,
-        count: mpsc::UnboundedSender<u64>,
+        count: &mpsc::UnboundedSender<u64>,
     ) -> Result<(), Failure> {
-        let file = self.files.get(missing.blake3.to_string().as_str()).ok_or_else(|| {
+        let (file, op, offset) = (self.file(missing)?, encode_value(&self.op), missing.received);
+        let path = format!("{}/files/{}?op={op}&offset={offset}", self.path, missing.blake3);
+        let open = || {
+            let opened = File::open(&file.at).map_err(|error| Failure::of_file(&file.at, error))?;
+            let count = count.clone();
+            // Reading to the end lets the coordinator reject a file that has grown.
+            Ok(read_chunks(opened, offset..u64::MAX).inspect_ok(move |chunk| {
+                let _ = count.send(chunk.len() as u64);
+            }))
+        };
+        put(dispatchers, &path, open).await.map(drop).map_err(|failure| failure.with_context(&file.path))
+    }
+
+    fn file(&self, missing: &MissingFile) -> Result<&'a ListedFile, Failure> {
+        self.files.get(missing.blake3.to_string().as_str()).copied().ok_or_else(|| {
             Failure::failed(format!(
                 "the dispatcher requested the hash {}, which matches no file of the package",
                 missing.blake3
             ))
-        })?;
-        let (op, offset) = (encode_value(&self.op), missing.received);
-        let path = format!("{}/files/{}?op={op}&offset={offset}", self.path, missing.blake3);
-        let (progress, sent) = watch::channel((offset, file.size));
-        let dispatchers = dispatchers.uploading(sent);
-        let response = dispatchers.call(Method::PUT, &path, false, async |request| {
-            let failed = |error: std::io::Error| Failure::of_file(&file.at, error);
-            let mut bytes = tokio::fs::File::open(&file.at).await.map_err(failed)?;
-            bytes.seek(std::io::SeekFrom::Start(offset)).await.map_err(failed)?;
-            let (count, progress) = (count.clone(), progress.clone());
-            let chunks = ReaderStream::with_capacity(bytes, CHUNK_BYTES).inspect_ok(move |chunk: &Bytes| {
-                progress.send_modify(|(bytes, _)| *bytes += chunk.len() as u64);
-                // The receiver is dropped when the upload ends.
-                let _ = count.send(chunk.len() as u64);
-            });
-            Ok(request.body(reqwest::Body::wrap_stream(chunks)))
-        });
-        response.await.map(|_| ()).map_err(|failure| failure.with_context(&file.path))
+        })
     }
+}
+
+/// Sends the body that `open` returns for each attempt, and abandons an attempt that stalls.
+async fn put<S: Stream<Item = io::Result<Bytes>> + Send + 'static>(
+    dispatchers: &Dispatchers,
+    path: &str,
+    open: impl Fn() -> Result<S, Failure>,
+) -> Result<Response, Failure> {
+    let (progress, sent) = watch::channel((0, 0));
+    let dispatchers = dispatchers.uploading(sent);
+    let response = dispatchers.call(Method::PUT, path, false, async |request| {
+        let progress = progress.clone();
+        let chunks =
+            open()?.inspect_ok(move |chunk| progress.send_modify(|(bytes, _)| *bytes += chunk.len() as u64));
+        Ok(request.body(reqwest::Body::wrap_stream(chunks)))
+    });
+    response.await
 }

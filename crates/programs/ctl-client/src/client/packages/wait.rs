@@ -1,16 +1,19 @@
-//! Waits until a package is usable on the given nodes.
+//! Waits until a package is usable on the given nodes, or is gone.
 
 use std::{
     ops::ControlFlow,
     time::{Duration, Instant},
 };
 
+use futures_util::future::join;
 use records::{
     PackageId, Scope, View,
     keys::PackageKey,
     nodes::nodes_line,
     packages::{Availability, NodeSelector, standing, unknown_nodes},
 };
+use retry_policy::Policy;
+use tokio::time::sleep;
 
 use crate::{
     client::Client,
@@ -18,8 +21,8 @@ use crate::{
     show,
 };
 
-/// Interval between reads of the package's records.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The minimum time between two reads. It grows, because every copy of a package on many nodes causes a change.
+const PACE: Policy = Policy::new(Duration::from_millis(2), Duration::from_millis(250));
 
 impl Client<'_> {
     /// Returns the nodes that have a copy, once the package is READY and present on `nodes`.
@@ -38,8 +41,9 @@ impl Client<'_> {
         if !unknown.is_empty() {
             return Err(Failure::not_found(format!("there is no node {unknown}; {}", nodes_line(&first)?)));
         }
-        let mut read = Ok(first);
+        let (changes, mut pace, mut read) = (self.changes()?, PACE.start(), Ok(first));
         loop {
+            let revision = read.as_ref().ok().map(View::revision);
             let timed_out = match read {
                 Ok(view) => match evaluate(&view, package, nodes, &op)? {
                     ControlFlow::Break(on) => return Ok(on),
@@ -55,9 +59,32 @@ impl Client<'_> {
             if left.is_zero() {
                 return Err(Failure::unavailable(timed_out));
             }
-            tokio::time::sleep(POLL_INTERVAL.min(left)).await;
+            let changed = async {
+                match revision {
+                    Some(revision) => changes.after(&Scope::operation(package), revision).await,
+                    None => sleep(PACE.cap()).await,
+                }
+            };
+            // The next round reports the timeout.
+            let _ = tokio::time::timeout(left, Box::pin(join(changed, sleep(pace.next_delay())))).await;
             read = self.load(Scope::version(package)).await;
         }
+    }
+
+    /// Waits until the package that the operation `op` created is gone. Returns false after `timeout`.
+    pub async fn await_removal(
+        self,
+        package: &PackageId,
+        op: &str,
+        timeout: Duration,
+    ) -> Result<bool, Failure> {
+        let key = PackageKey::new(package);
+        let check = |view: &View| {
+            // The package may be created again meanwhile, with another operation id.
+            let exists = view.get(&key)?.is_some_and(|found| found.op == op);
+            Ok(if exists { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+        };
+        Ok(Box::pin(self.until(&Scope::default().and_key(&key), Some(timeout), check)).await?.is_some())
     }
 }
 

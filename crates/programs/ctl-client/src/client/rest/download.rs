@@ -1,15 +1,12 @@
-//! Downloads one file of a package through a dispatcher, and verifies it.
+//! Downloads the files of a package through a dispatcher, and verifies them.
 
-use std::{
-    fs::File,
-    io::{Seek as _, Write as _},
-    path::Path,
-    time::Duration,
-};
+use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
+use package_files::batch::{self, Batch};
 use records::{PackageId, keys::encode_value};
 use reqwest::{Method, StatusCode, header};
+use rest_types::WantedFiles;
 use tokio::time::timeout;
 
 use super::Dispatchers;
@@ -35,6 +32,14 @@ pub struct PackageFile<'a> {
     pub hash: &'a str,
 }
 
+impl PackageFile<'_> {
+    /// Returns the route of the package's files, with `suffix` before the query.
+    fn route(&self, suffix: &str) -> String {
+        let query = self.op.map(|op| format!("?op={}", encode_value(op))).unwrap_or_default();
+        format!("{}/files{suffix}{query}", path_of(self.package))
+    }
+}
+
 /// The destination of a download.
 pub trait Sink {
     /// Writes the next chunk.
@@ -44,31 +49,65 @@ pub trait Sink {
     fn restart(&mut self) -> Result<(), Failure>;
 }
 
-struct LocalFile<'a>(File, &'a Path);
+/// Downloads several files of one package in their order. Neighbouring small files share a request.
+pub struct Downloads<'a> {
+    dispatchers: &'a Dispatchers,
+    /// The groups of files that have not been started.
+    groups: std::vec::IntoIter<&'a [PackageFile<'a>]>,
+    /// The remaining files of the current group, and what its batch has delivered.
+    files: &'a [PackageFile<'a>],
+    batch: Batch,
+    /// False after a batch has failed.
+    uses_batches: bool,
+}
 
-impl Sink for LocalFile<'_> {
-    fn append(&mut self, bytes: &[u8]) -> Result<(), Failure> {
-        self.0.write_all(bytes).map_err(|error| Failure::of_file(self.1, error))
+impl<'a> Downloads<'a> {
+    /// Prepares the downloads, and sends no request yet.
+    pub fn new(dispatchers: &'a Dispatchers, files: &'a [PackageFile<'a>]) -> Self {
+        let groups = batch::groups(files, |file| file.size).into_iter();
+        Self { dispatchers, groups, files: &[], batch: Batch::default(), uses_batches: true }
     }
 
-    fn restart(&mut self) -> Result<(), Failure> {
-        self.0.set_len(0).and_then(|()| self.0.rewind()).map_err(|error| Failure::of_file(self.1, error))
+    /// Writes the next file to `to`, and verifies it.
+    ///
+    /// # Panics
+    /// If every file has been written.
+    pub async fn next_into(&mut self, to: &mut dyn Sink) -> Result<(), Failure> {
+        if self.files.is_empty() {
+            self.files = self.groups.next().unwrap_or_default();
+            if self.files.len() > 1 && self.uses_batches {
+                let batch = self.dispatchers.download_batch(self.files).await;
+                self.uses_batches = batch.is_some();
+                self.batch = batch.unwrap_or_default();
+            }
+        }
+        let file = self.files.split_off_first().expect("a file remains to be downloaded");
+        match file.hash.parse().ok().and_then(|digest| self.batch.get(&digest, file.size)) {
+            Some(content) => to.append(content),
+            None => self.dispatchers.download_into(file, to).await,
+        }
     }
 }
 
 impl Dispatchers {
-    /// Like [`Self::download_into`], for a local file.
-    pub async fn download(&self, file: &PackageFile<'_>, to: &Path) -> Result<(), Failure> {
-        let local = crate::local::private::create_file(to).map_err(|error| Failure::of_file(to, error))?;
-        self.download_into(file, &mut LocalFile(local, to)).await
+    /// Tries once to download a batch. If the cause of a failure lasts, the download of a single file reports it.
+    async fn download_batch(&self, files: &[PackageFile<'_>]) -> Option<Batch> {
+        let wanted = WantedFiles { hashes: files.iter().filter_map(|file| file.hash.parse().ok()).collect() };
+        let route = files.first()?.route("");
+        let response = self.call(Method::POST, &route, false, async |request| Ok(request.json(&wanted)));
+        let response = timeout(STALL_TIMEOUT, response).await.ok()?.ok()?;
+        Batch::receive(response.bytes_stream(), STALL_TIMEOUT).await.ok()
     }
 
     /// Writes a file to `to`. After a broken connection it resumes at the last offset, and after a checksum mismatch
     /// it starts again. Each request goes to a random node with a copy.
-    pub async fn download_into(&self, file: &PackageFile<'_>, to: &mut dyn Sink) -> Result<(), Failure> {
+    pub(crate) async fn download_into(
+        &self,
+        file: &PackageFile<'_>,
+        to: &mut dyn Sink,
+    ) -> Result<(), Failure> {
         let PackageFile { package, path, .. } = file;
-        let query = file.op.map(|op| format!("?op={}", encode_value(op))).unwrap_or_default();
-        let route = format!("{}/files/{}{query}", path_of(package), file.hash);
+        let route = file.route(&format!("/{}", file.hash));
         let stalled = || Failure::unavailable(format!("{path}: no data received for {STALL_TIMEOUT:?}"));
         let (mut hasher, mut received, mut tries) = (blake3::Hasher::new(), 0u64, 0);
         loop {

@@ -22,7 +22,7 @@ use reqwest::{
     header::{AUTHORIZATION, HeaderValue},
 };
 
-pub use self::download::{PackageFile, Sink};
+pub use self::download::{Downloads, PackageFile, Sink};
 use self::{
     outcome::Attempts,
     retries::{BACKOFF, OverloadBackoff, Setback, is_overload},

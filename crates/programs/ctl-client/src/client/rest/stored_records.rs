@@ -17,9 +17,6 @@ use serde::de::DeserializeOwned;
 use super::{Dispatchers, RECORDS, innermost_error, success};
 use crate::exit::{Failure, NOT_FOUND};
 
-/// How long one request waits for a change. It also bounds how long a frozen dispatcher delays a waiting command.
-const POLL: Duration = Duration::from_secs(10);
-
 impl Dispatchers {
     /// Reads a scope, linearizably and at one revision.
     pub(crate) async fn read(&self, scope: &Scope, timeout: Duration) -> Result<View, Failure> {
@@ -80,16 +77,17 @@ impl Dispatchers {
         }
     }
 
-    /// Waits up to [`POLL`] for a change in `scope` after `revision`. Returns whether there may be one.
+    /// Waits up to `wait`, in whole seconds, for a change in `scope` after `revision`. Returns whether there may be one.
     pub(crate) async fn poll(
         &self,
         scope: &Scope,
         revision: Revision,
+        wait: Duration,
         timeout: Duration,
     ) -> Result<bool, Failure> {
-        let (select, wait) = (encode_value(&selection(scope)), POLL.as_secs());
-        let path = format!("{RECORDS}/changes?select={select}&after={revision}&wait={wait}s");
-        let response = self.simple(Method::GET, &path, POLL + timeout).await?;
+        let (select, seconds) = (encode_value(&selection(scope)), wait.as_secs());
+        let path = format!("{RECORDS}/changes?select={select}&after={revision}&wait={seconds}s");
+        let response = self.simple(Method::GET, &path, wait + timeout).await?;
         Ok(super::parse::<RecordChanges>(response).await?.changed)
     }
 }

@@ -6,14 +6,14 @@ use std::{
 };
 
 use futures_util::TryStreamExt as _;
+use package_files::read_chunks;
 use reqwest::multipart::Part;
 use tokio::fs::File;
 use tokio::{sync::watch, time::timeout};
-use tokio_util::io::ReaderStream;
 
 use crate::{exit::Failure, show::Progress};
 
-/// How long the upload may stall. It also bounds the wait for the response, while the dispatcher deploys the JAR.
+/// How long the upload may stall. It also bounds the wait for the response, while the dispatcher copies the JAR to the nodes.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The bytes that the current attempt of an upload has sent, and the size of its file.
@@ -49,7 +49,7 @@ impl JarUpload {
         let length = file.metadata().await?.len();
         let sent = self.sent.clone();
         sent.send_replace((0, length));
-        let chunks = ReaderStream::new(file)
+        let chunks = read_chunks(file.into_std().await, 0..length)
             .inspect_ok(move |chunk| sent.send_modify(|(bytes, _)| *bytes += chunk.len() as u64));
         Ok(Part::stream_with_length(reqwest::Body::wrap_stream(chunks), length).file_name(self.name()))
     }

@@ -5,12 +5,15 @@
 use std::{
     collections::BTreeMap,
     fs::File,
-    io::{BufReader, Read, Write as _},
+    io::{BufReader, BufWriter, Read, Seek as _, Write as _},
     path::{Path, PathBuf},
 };
 
 use ctl_client::{
-    client::packages::{Content, ListedFile},
+    client::{
+        Sink,
+        packages::{Content, ListedFile},
+    },
     exit::Failure,
     local::private,
 };
@@ -27,8 +30,10 @@ const FORMAT: u32 = 1;
 const FORMAT_WITH_MODES: u32 = 2;
 /// Maximum size of `package.json`.
 const MAX_LIST_BYTES: u64 = 64 << 20;
-/// Size of the read buffer.
+/// Size of the buffers for reading and writing.
 const CHUNK_BYTES: usize = 256 * 1024;
+/// The content of an entry is padded to a multiple of this size.
+const BLOCK_BYTES: u64 = 512;
 
 /// The content of `package.json`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -56,7 +61,7 @@ impl List {
 
 /// Writes an archive to a `.partial` file and renames it when it is complete. Dropping it earlier deletes the file.
 pub(crate) struct Writer {
-    builder: Option<tar::Builder<File>>,
+    builder: Option<tar::Builder<BufWriter<File>>>,
     partial: PathBuf,
     target: PathBuf,
 }
@@ -71,7 +76,8 @@ impl Writer {
         name.push(".partial");
         let partial = PathBuf::from(name);
         let file = private::create_file(&partial).map_err(|error| Failure::of_file(&partial, error))?;
-        let mut writer = Self { builder: Some(tar::Builder::new(file)), partial, target: target.to_owned() };
+        let builder = tar::Builder::new(BufWriter::with_capacity(CHUNK_BYTES, file));
+        let mut writer = Self { builder: Some(builder), partial, target: target.to_owned() };
         let text = serde_json::to_vec_pretty(list).expect("the file list serializes to JSON");
         writer.append(LIST, (EntryType::Regular, 0o644), text.len() as u64, text.as_slice())?;
         for directory in &list.content.directories {
@@ -85,16 +91,25 @@ impl Writer {
         Ok(writer)
     }
 
-    /// Appends a local file.
-    pub(crate) fn add(&mut self, file: &ListedFile) -> Result<(), Failure> {
-        let bytes = File::open(&file.at).map_err(|error| Failure::of_file(&file.at, error))?;
+    /// Appends a file. `fill` must fail unless it has written exactly that file.
+    pub(crate) async fn add(
+        &mut self,
+        file: &ListedFile,
+        fill: impl AsyncFnOnce(&mut dyn Sink) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
         let mode = if file.executable == Some(true) { 0o755 } else { 0o644 };
+        // Only the header, because the builder could not start the content again after a failed download.
         self.append(
             &format!("{FILES}{}", file.path),
             (EntryType::Regular, mode),
             file.size,
-            BufReader::new(bytes),
-        )
+            std::io::empty(),
+        )?;
+        let archive = self.builder.as_mut().expect("nothing is appended to a finished archive").get_mut();
+        let mut entry = EntryContent { archive, path: &self.partial, written: 0 };
+        fill(&mut entry).await?;
+        let padding = file.size.next_multiple_of(BLOCK_BYTES) - file.size;
+        entry.append(&[0; BLOCK_BYTES as usize][..padding as usize])
     }
 
     /// Syncs the archive and renames it to its target.
@@ -102,7 +117,7 @@ impl Writer {
         let failed = |error: std::io::Error| Failure::of_file(&self.partial, error);
         let builder = self.builder.take().expect("an archive is finished only once");
         let mut file = builder.into_inner().map_err(failed)?;
-        file.flush().and_then(|()| file.sync_all()).map_err(failed)?;
+        file.flush().and_then(|()| file.get_ref().sync_all()).map_err(failed)?;
         std::fs::rename(&self.partial, &self.target).map_err(failed)
     }
 
@@ -120,6 +135,26 @@ impl Writer {
         let builder = self.builder.as_mut().expect("nothing is appended to a finished archive");
         // `append_data` sets the checksum and supports names that do not fit in a tar header.
         builder.append_data(&mut header, name, bytes).map_err(|error| Failure::of_file(&self.partial, error))
+    }
+}
+
+/// Receives the content of the archive's last entry.
+struct EntryContent<'a> {
+    archive: &'a mut BufWriter<File>,
+    path: &'a Path,
+    written: i64,
+}
+
+impl Sink for EntryContent<'_> {
+    fn append(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+        self.written += bytes.len() as i64;
+        self.archive.write_all(bytes).map_err(|error| Failure::of_file(self.path, error))
+    }
+
+    /// The next attempt overwrites the discarded bytes, which are never more than the file has.
+    fn restart(&mut self) -> Result<(), Failure> {
+        let written = std::mem::take(&mut self.written);
+        self.archive.seek_relative(-written).map_err(|error| Failure::of_file(self.path, error))
     }
 }
 
@@ -208,6 +243,8 @@ fn extract(entry: &mut impl Read, listed: &ListedFile) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt as _;
+
     use super::*;
 
     fn listed(path: &str, bytes: &[u8], dir: &Path) -> ListedFile {
@@ -223,7 +260,16 @@ mod tests {
 
     fn write(target: &Path, list: &List, entries: &[&ListedFile]) {
         let mut writer = Writer::begin(target, list).unwrap();
-        entries.iter().for_each(|file| writer.add(file).unwrap());
+        for file in entries {
+            let content = std::fs::read(&file.at).unwrap();
+            let added = writer.add(file, async |entry| {
+                // A download starts again after a checksum mismatch.
+                entry.append(&vec![b'x'; content.len()])?;
+                entry.restart()?;
+                entry.append(&content)
+            });
+            added.now_or_never().unwrap().unwrap();
+        }
         writer.finish().unwrap();
     }
 

@@ -22,7 +22,7 @@ pub(crate) struct CreateOptions {
     /// Return after the upload, without waiting for the nodes to fetch the package.
     #[arg(long)]
     no_wait: bool,
-    /// Timeout for the whole deployment.
+    /// Timeout for the whole create.
     #[arg(long, default_value = "5m", value_parser = duration)]
     timeout: Duration,
     /// Store the files without their executable bits, and omit empty directories.

@@ -1,15 +1,12 @@
 //! Implements `metactl icp export`: downloads a package into a tar archive.
 
-use std::{
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{path::PathBuf, time::Duration};
 
 use clap::Args;
 use ctl_client::{
     cli::{Globals, duration},
     client::{
-        Dispatchers, PackageFile,
+        Dispatchers, Downloads, PackageFile,
         packages::{Content, ListedFile},
     },
     exit::{CommandResult, Failure},
@@ -67,29 +64,34 @@ impl Export {
         digest: &str,
         manifest: &Manifest,
     ) -> Result<(), Failure> {
-        let spool = ctl_client::local::private::temp_dir()?;
-        let at = spool.path().join("file");
-        let listed: Vec<ListedFile> = manifest.files.iter().map(|file| listed(file, &at)).collect();
+        let listed: Vec<ListedFile> = manifest.files.iter().map(listed).collect();
         let content = Content { files: listed.clone(), directories: manifest.directories.clone() };
         let list = List::new(&self.package.name, &self.package.version, digest, content);
         let mut writer = Writer::begin(&self.file, &list)?;
+        let package = &self.package;
+        let wanted: Vec<_> = (listed.iter())
+            .map(|file| PackageFile {
+                package,
+                op: None,
+                path: &file.path,
+                size: file.size,
+                hash: &file.blake3,
+            })
+            .collect();
+        let mut downloads = Downloads::new(dispatchers, &wanted);
         for file in &listed {
-            let ListedFile { path, size, blake3: hash, .. } = file;
-            dispatchers
-                .download(&PackageFile { package: &self.package, op: None, path, size: *size, hash }, &at)
-                .await?;
-            writer.add(file)?;
+            writer.add(file, async |entry| downloads.next_into(entry).await).await?;
         }
         writer.finish()
     }
 }
 
-fn listed(file: &ManifestFile, at: &Path) -> ListedFile {
+fn listed(file: &ManifestFile) -> ListedFile {
     ListedFile {
         path: file.path.clone(),
         size: file.size,
         blake3: file.hash.clone(),
         executable: file.executable.then_some(true),
-        at: at.to_owned(),
+        at: PathBuf::new(),
     }
 }

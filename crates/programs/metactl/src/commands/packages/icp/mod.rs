@@ -39,11 +39,11 @@ const EXAMPLES: &str = "Examples:
   metactl icp remove lib:1.0                           remove it once its jobs have ended
   metactl icp remove lib:1.0 --force                   remove it now, ending the jobs that use it";
 
-/// Manage packages: named, versioned sets of files that are deployed to nodes.
+/// Manage packages: named, versioned sets of files that are stored on nodes.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub(crate) enum Icp {
-    /// Create a package from local files and deploy it.
+    /// Create a package from local files and copy it to the nodes.
     Create(Create),
     /// Create a package from files that are already on the nodes and identical on all of them.
     Register(Register),

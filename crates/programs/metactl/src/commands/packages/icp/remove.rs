@@ -22,9 +22,6 @@ const EXAMPLES: &str = "Examples:
 While a schedule or a deployment holds the package, only --force removes it. A package that is gone already is no error.
 If the removal has to wait or is rejected, the package's references are printed as by metactl icp refs.";
 
-/// Interval between reads of the package's record with `--wait`.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
-
 /// The flags of `icp remove`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -121,19 +118,14 @@ impl Remove {
     }
 
     async fn wait_until_gone(&self, globals: &Globals, op: &str) -> CommandResult {
-        let start = std::time::Instant::now();
-        // The package may be created again meanwhile, with another operation id.
-        while globals.client().package_of_operation(&self.package, op).await?.is_some() {
-            if start.elapsed() >= self.timeout {
-                let package = &self.package;
-                self.print_holders(globals).await?;
-                return Err(Failure::unavailable(format!(
-                    "timed out waiting for the removal of {package}: check with metactl icp status {package}"
-                )));
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
+        let package = &self.package;
+        if globals.client().await_removal(package, op, self.timeout).await? {
+            return Ok(OK);
         }
-        Ok(OK)
+        self.print_holders(globals).await?;
+        Err(Failure::unavailable(format!(
+            "timed out waiting for the removal of {package}: check with metactl icp status {package}"
+        )))
     }
 }
 
