@@ -6,7 +6,6 @@ All logic is written as coroutines that wait only through an `Io`. Those of `Blo
 
 from __future__ import annotations
 
-import asyncio
 import functools
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
@@ -35,16 +34,20 @@ class AsyncIo:
     """Waits in asyncio's event loop."""
 
     def __init__(self, **arguments: Any) -> None:
+        # Imported here, because it would add a tenth to the start of a synchronous program.
+        import asyncio
+
+        self._sleep, self._to_thread = asyncio.sleep, asyncio.to_thread
         self._http = httpx.AsyncClient(**arguments)
 
     async def request(self, method: str, url: str, **arguments: Any) -> httpx.Response:
         return await self._http.request(method, url, **arguments)
 
     async def sleep(self, seconds: float) -> None:
-        await asyncio.sleep(seconds)
+        await self._sleep(seconds)
 
     async def offload(self, work: Callable[[], T]) -> T:
-        return await asyncio.to_thread(work)
+        return await self._to_thread(work)
 
     async def close(self) -> None:
         await self._http.aclose()

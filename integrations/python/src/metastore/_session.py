@@ -13,7 +13,7 @@ import random
 import re
 import ssl
 import time
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import ExitStack
 from datetime import datetime
 from pathlib import Path
@@ -38,6 +38,7 @@ from .settings import Settings
 _log = logging.getLogger("metastore")
 
 _CONNECT_TIMEOUT = 5.0
+_FIRST_PAUSE = 0.01
 _FIRST_BACKOFF = 0.1
 _MAX_BACKOFF = 5.0
 # A dispatcher responds only after it has copied an attached JAR to the nodes. This is the slowest rate that is allowed for.
@@ -59,6 +60,14 @@ class Deadline:
         """Raises if the deadline has passed. `state` says what the wait has not reached."""
         if not self.left():
             raise WaitTimeoutError(f"{state} after {self._timeout:g} s")
+
+
+def pauses(longest: float) -> Iterator[float]:
+    """Yields the seconds between polls. They start short, so that a quick result is seen early, and double."""
+    seconds = _FIRST_PAUSE
+    while True:
+        yield min(seconds, longest)
+        seconds = min(2 * seconds, longest)
 
 
 class Session:

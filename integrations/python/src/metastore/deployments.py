@@ -8,7 +8,7 @@ import uuid
 from typing import Literal
 
 from ._io import Blocking, blocking
-from ._session import Deadline, Session
+from ._session import Deadline, Session, pauses
 from .errors import ConflictError, JobFailedError, NotFoundError
 from .models._base import parse
 from .models.deployments import (
@@ -118,7 +118,7 @@ class AsyncDeployments:
         Without `generation`, it also raises if this client's preceding `apply` has failed and was rolled back, or has
         repeated a version that failed earlier.
         """
-        deadline = Deadline(timeout)
+        deadline, polls = Deadline(timeout), pauses(_POLL_INTERVAL)
         while True:
             deployment = await self.get(name)
             if generation is None:
@@ -137,7 +137,7 @@ class AsyncDeployments:
             if result != "pending":
                 raise ConflictError(message, "FENCED" if result == "superseded" else "WRONG_STATE")
             deadline.check(f"{subject} is {found.verdict} and not ready ({found.outcome.message})")
-            await self._session.io.sleep(min(_POLL_INTERVAL, deadline.left()))
+            await self._session.io.sleep(min(next(polls), deadline.left()))
 
     async def suspend(self, name: str) -> DeploymentChange:
         """Stops the job as for an upgrade, and starts no other."""

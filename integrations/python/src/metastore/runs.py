@@ -10,7 +10,7 @@ from datetime import UTC, datetime, timedelta
 import httpx
 
 from ._io import Blocking, blocking, blocking_iterator
-from ._session import Deadline, Session, segment
+from ._session import Deadline, Session, pauses, segment
 from .errors import ConflictError, ExpiredError, InvalidRequestError, MetastoreError, NotFoundError, UnavailableError
 from .models._base import parse
 from .models.runs import ENDED_STATES, Failure, FailureCause, History, Run, RunRow, RunStatus, Triggered, WorkFiles
@@ -123,12 +123,13 @@ class AsyncRuns:
     ) -> AsyncIterator[Line]:
         """Yields the lines of both streams from attempt to attempt, until the job ends. `wait` then has the outcome.
 
-        `since`, a time or an age, leaves out older lines.
+        `since`, a time or an age, leaves out older lines. `poll_interval` is the longest pause between reads, in seconds.
         """
         start = _time_of(since)
         deadline, run = Deadline(timeout), await self._read(trigger_id)
         attempt = max(1, run.attempts - _KEPT_ATTEMPTS + 1)
         readers = [StreamReader(self._session, run.job_id, attempt, stream, start) for stream in _STREAMS]
+        polls = pauses(poll_interval)
         while True:
             is_final = run.has_ended or run.attempts > attempt
             for reader in readers if run.attempts >= attempt else ():
@@ -149,7 +150,10 @@ class AsyncRuns:
                 return
             else:
                 deadline.check(_describe(run))
-                run = await self._next(run, min(poll_interval, deadline.left()))
+                before, run = run, await self._next(run, min(next(polls), deadline.left()))
+                # Output is most likely soon after a start. Output itself resets nothing, to bound a talkative job's polls.
+                if (run.state, run.attempts) != (before.state, before.attempts):
+                    polls = pauses(poll_interval)
 
     async def files(self, trigger_id: str, path: str = "", *, attempt: int | None = None) -> WorkFiles:
         """Lists a directory in the working directory of one attempt, by default the latest."""

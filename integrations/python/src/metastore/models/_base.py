@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import functools
 from datetime import UTC, datetime, timedelta
-from typing import Annotated, TypeVar
+from typing import Annotated, Any, TypeVar, cast
 
 import httpx
 from pydantic import BaseModel, BeforeValidator, ConfigDict, TypeAdapter, ValidationError
@@ -25,13 +26,23 @@ Time = Annotated[datetime, BeforeValidator(_from_millis)]
 class Model(BaseModel):
     """A response body. Unknown fields are ignored and states are plain strings, so that a newer server can add both."""
 
-    model_config = ConfigDict(frozen=True, alias_generator=lambda name: name.replace("_", "-"), populate_by_name=True)
+    # A program uses few of the models, so each builds its validator at its first use. A model whose constructor is called
+    # turns that off, because the deferred build of a class is not safe between threads.
+    model_config = ConfigDict(
+        frozen=True, alias_generator=lambda name: name.replace("_", "-"), populate_by_name=True, defer_build=True
+    )
+
+
+@functools.cache
+def _adapter(shape: Any) -> TypeAdapter[Any]:
+    return TypeAdapter(shape)
 
 
 def parse(shape: type[T], response: httpx.Response) -> T:
     """Parses a response as a model, or as a list of models."""
     try:
-        return TypeAdapter(shape).validate_json(response.content)
+        parsed: T = _adapter(cast(Any, shape)).validate_json(response.content)
+        return parsed
     except ValidationError as error:
         first = error.errors()[0]
         where = ".".join(map(str, first["loc"])) or "body"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pydantic import Field
+from pydantic import ConfigDict, Field
 
 from ._base import Model, Time
 
@@ -153,6 +153,8 @@ class Autoscale(Model):
 
     `max_parallelism` is required, and a duration is a text such as `10m`.
     """
+
+    model_config = ConfigDict(defer_build=False)
 
     max_parallelism: int | None = None
     min_parallelism: int | None = None

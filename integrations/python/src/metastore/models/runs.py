@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from pydantic import Field
+from pydantic import ConfigDict, Field
 
 from ..errors import JobFailedError
 from ._base import Model, Time
@@ -153,6 +153,8 @@ class Event(Model):
 
 class Failure(Model):
     """Why a job failed. `summary` is one line, and `text` the whole message."""
+
+    model_config = ConfigDict(defer_build=False)
 
     code: str = Field(validation_alias="class")
     summary: str
