@@ -1,13 +1,14 @@
 //! Defines [`Core`], the state machine. `apply` executes log entries, and the other methods mostly read the state.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use kv_types::limits::RequestLimits;
 use kv_types::{
-    Alarm, Batch, Command, LeaseId, Outcome, RangeReply, RangeRequest, Rejection, Revision, RevisionEvents,
-    Sequenced, Txn, TxnReply,
+    Alarm, Batch, Command, Event, KeyRange, LeaseId, Outcome, RangeReply, RangeRequest, Rejection, Revision,
+    RevisionEvents, Sequenced, Txn, TxnReply,
 };
 
 use crate::apply;
@@ -18,6 +19,7 @@ use crate::hash::{Digest, Kind, Sum, of_version};
 use crate::history::{Written, completed};
 use crate::keyspace::Keyspace;
 use crate::lease::{LeaseInfo, Leases};
+use crate::replay::HistoryPage;
 use crate::snapshot::Snapshot;
 use crate::values::{DeferredReply, Loaded, Lookup, Needs, Unloaded, or_panic};
 
@@ -237,18 +239,31 @@ impl Core {
     /// one revision if any exists. Blocks on [stored values](crate#stored-values).
     pub fn history(&self, from: Revision, max: usize) -> Result<Vec<RevisionEvents>, Rejection> {
         let mut unloaded = Unloaded::default();
-        let revisions = self.history_in_memory(from, max, &mut unloaded)?;
-        Ok(revisions.into_iter().map(|revision| completed(revision, &unloaded)).collect())
+        let page = self.history_in_memory(&KeyRange::prefix(""), from, max, &mut unloaded)?;
+        Ok(page.revisions.into_iter().map(|revision| completed(revision, &unloaded)).collect())
     }
 
-    /// Like [`Core::history`], without I/O. Adds the values that the events lack to `unloaded`.
+    /// Like [`Core::history`], for the keys of `range` and without I/O. Adds the values that the events lack to `unloaded`.
+    /// The work is limited too, so a page may be empty although later revisions have events.
     pub fn history_in_memory(
         &self,
+        range: &KeyRange,
         from: Revision,
         max: usize,
         unloaded: &mut Unloaded,
-    ) -> Result<Vec<RevisionEvents>, Rejection> {
-        self.keys.history(from, max, unloaded)
+    ) -> Result<HistoryPage, Rejection> {
+        self.keys.history(range, from, max, unloaded)
+    }
+
+    /// Returns the events at `positions` among all events of `revision`, as far as it has them. Adds the values that they
+    /// lack to `unloaded`.
+    pub fn events_in_memory(
+        &self,
+        revision: Revision,
+        positions: Range<usize>,
+        unloaded: &mut Unloaded,
+    ) -> Result<Vec<Event>, Rejection> {
+        self.keys.events_of(revision, positions, unloaded)
     }
 
     /// Returns a lease's TTL, remaining time and keys.

@@ -22,8 +22,12 @@ impl Change {
         if self.now.is_live() { EventKind::Put } else { EventKind::Delete }
     }
 
+    pub(crate) fn revision(&self) -> Revision {
+        self.now.mod_revision()
+    }
+
     /// Builds the watch event for this change.
-    fn event(&self, source: &Source, unloaded: &mut Unloaded) -> Event {
+    pub(crate) fn event(&self, source: &Source, unloaded: &mut Unloaded) -> Event {
         let prev = self.before.as_ref().map(|before| unloaded.key_value(before, source));
         Event { kind: self.kind(), kv: unloaded.key_value(&self.now, source), prev }
     }
@@ -65,6 +69,12 @@ impl History {
         self.revisions.pop_front()
     }
 
+    /// Returns the changes of a revision; none if it is not held.
+    pub(crate) fn changes(&self, revision: Revision) -> &[Change] {
+        let changes = usize::try_from(revision - self.first).ok().and_then(|index| self.revisions.get(index));
+        changes.map_or(&[], |changes| changes.as_slice())
+    }
+
     /// Returns change number `sub` of a revision.
     pub(crate) fn change_mut(&mut self, revision: Revision, sub: u32) -> Option<&mut Change> {
         self.revisions.get_mut(usize::try_from(revision - self.first).ok()?)?.get_mut(sub as usize)
@@ -82,16 +92,6 @@ impl History {
         let skip = usize::try_from(from - self.first).unwrap_or(0).min(self.revisions.len());
         (self.first + skip as Revision..).zip(self.revisions.range(skip..))
     }
-}
-
-/// Builds the watch events of one revision.
-pub(crate) fn events(
-    revision: Revision,
-    changes: &[Change],
-    source: &Source,
-    unloaded: &mut Unloaded,
-) -> RevisionEvents {
-    RevisionEvents { revision, events: changes.iter().map(|change| change.event(source, unloaded)).collect() }
 }
 
 /// Loads the values that a revision's events lack. Blocks, and panics if one is unreadable.
@@ -136,7 +136,8 @@ impl Written {
 
     /// Builds the revision's watch events without I/O, and adds the values that they lack to `unloaded`.
     pub fn events_in_memory(&self, unloaded: &mut Unloaded) -> RevisionEvents {
-        events(self.revision, &self.changes, &self.source, unloaded)
+        let events = self.changes.iter().map(|change| change.event(&self.source, unloaded)).collect();
+        RevisionEvents { revision: self.revision, events }
     }
 }
 

@@ -1,15 +1,15 @@
 //! Maintains the multi-version keyspace: writes versions, compacts them, and tracks the hash and memory usage.
 
 use bytes::Bytes;
-use kv_types::{LeaseId, Rejection, Revision, RevisionEvents};
+use kv_types::{LeaseId, Rejection, Revision};
 
 use crate::hash::{Sum, of_version};
-use crate::history::{Change, Changes, History, events};
+use crate::history::{Change, Changes, History};
 use crate::journal::{Journal, KeyChanges, Unsaved};
 use crate::snapshot::Snapshot;
 use crate::tree::Tree;
 use crate::tree_key::TreeKey;
-use crate::values::{Loaded, Source, Store, Unloaded};
+use crate::values::{Loaded, Source, Store};
 use crate::version::{Content, Version};
 
 /// Estimated memory overhead of an old version or a tombstone, in addition to its key and value.
@@ -22,7 +22,7 @@ pub(crate) struct Keyspace {
     /// The state that reads see. During a write, its tree is ahead of its revision.
     pub(crate) now: Snapshot,
     /// The changes since the compact revision. `sweep` drops older ones incrementally.
-    history: History,
+    pub(crate) history: History,
     /// True if all compacted versions have been freed.
     swept: bool,
     counters: Counters,
@@ -228,39 +228,6 @@ impl Keyspace {
         {
             change.before = change.before.as_ref().map(|_| stored.clone());
         }
-    }
-
-    /// Returns the events of whole revisions from `from` on: about `max` events, but at least one revision.
-    pub(crate) fn history(
-        &self,
-        from: Revision,
-        max: usize,
-        unloaded: &mut Unloaded,
-    ) -> Result<Vec<RevisionEvents>, Rejection> {
-        if from < self.now.compact_revision {
-            return Err(Rejection::Compacted { compact_revision: self.now.compact_revision() });
-        }
-        let mut found = Vec::new();
-        let mut count = 0;
-        for (revision, changes) in self.history.from(from) {
-            if count > 0 && count + changes.len() > max {
-                break;
-            }
-            count += changes.len();
-            found.push(if revision == self.now.compact_revision {
-                // The previous versions have been compacted.
-                let without_before = |change: &Change| Change { before: None, ..change.clone() };
-                events(
-                    revision,
-                    &changes.iter().map(without_before).collect::<Changes>(),
-                    &self.now.source,
-                    unloaded,
-                )
-            } else {
-                events(revision, changes, &self.now.source, unloaded)
-            });
-        }
-        Ok(found)
     }
 
     /// Returns the revision to compact to so that the history shrinks to `max_bytes`. Returns `None` if it is within

@@ -11,6 +11,7 @@
 //!
 //! * `tree`: the counted, persistent B-tree that holds keys and leases.
 //! * `keyspace`, `versions`, `history`: multi-version storage (MVCC).
+//! * `replay`: the past events of a key range.
 //! * `snapshot`: the immutable view that serves reads.
 //! * `auth`: users, roles and permissions.
 //! * `lease`: lease time and leases.
@@ -43,6 +44,7 @@ mod journal;
 mod keyspace;
 mod lease;
 mod pinned;
+mod replay;
 mod restore;
 mod salvage;
 mod snapshot;
@@ -64,6 +66,7 @@ pub use self::history::Written;
 pub use self::journal::{Delta, KeyChanges, Unsaved};
 pub use self::lease::LeaseInfo;
 pub use self::pinned::Pinned;
+pub use self::replay::HistoryPage;
 pub use self::snapshot::Snapshot;
 pub use self::values::{
     Access, DeferredReply, LoadError, Loaded, Lookup, MAX_LOAD_BYTES, Needs, Store, Unloaded, ValueSource,

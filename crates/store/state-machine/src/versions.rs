@@ -37,6 +37,11 @@ impl KeyVersions {
         self.0.get(self.0.binary_search_by_key(&revision, Version::mod_revision).ok()?)
     }
 
+    /// The versions and tombstones that were written at `revision` or later.
+    pub(crate) fn since(&self, revision: Revision) -> &[Version] {
+        &self.0[self.0.partition_point(|version| version.mod_revision() < revision)..]
+    }
+
     pub(crate) fn push(&mut self, version: Version) {
         debug_assert!(self.0.last().is_none_or(|last| last.mod_revision() < version.mod_revision()));
         self.0.push(version);

@@ -15,6 +15,7 @@ pub(crate) mod values;
 mod watches;
 
 use std::future::ready;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,11 +26,11 @@ use fair_queue::Flow;
 use futures_util::future::BoxFuture;
 use kv_types::limits::RequestLimits;
 use kv_types::seams::{Clock, Rng};
-use kv_types::{AlarmKind, Command, Event, Rejection, Response, Revision, RevisionEvents};
+use kv_types::{AlarmKind, Command, Event, KeyRange, Rejection, Response, Revision};
 use parking_lot::RwLock;
 use prost::Message;
 use server_runtime::overload::{Overload, Work};
-use state_machine::{Core, Unloaded};
+use state_machine::{Core, HistoryPage, Unloaded};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -288,17 +289,23 @@ impl History for CoreHistory {
         self.0.read().auth().into()
     }
 
-    fn history(&self, from: Revision, max: usize) -> Result<Vec<RevisionEvents>, Rejection> {
-        self.0.read().history(from, max)
-    }
-
     fn history_in_memory(
         &self,
+        range: &KeyRange,
         from: Revision,
         max: usize,
         unloaded: &mut Unloaded,
-    ) -> Result<Vec<RevisionEvents>, Rejection> {
-        self.0.read().history_in_memory(from, max, unloaded)
+    ) -> Result<HistoryPage, Rejection> {
+        self.0.read().history_in_memory(range, from, max, unloaded)
+    }
+
+    fn events_in_memory(
+        &self,
+        revision: Revision,
+        positions: Range<usize>,
+        unloaded: &mut Unloaded,
+    ) -> Result<Vec<Event>, Rejection> {
+        self.0.read().events_in_memory(revision, positions, unloaded)
     }
 
     fn load(&self, mut events: Vec<Event>, unloaded: Unloaded) -> BoxFuture<'_, Result<Vec<Event>, Status>> {

@@ -1,16 +1,24 @@
 //! Bounds the memory that all watch streams of a replica hold for their clients.
 //!
-//! A stream may queue [`FREE_BYTES`] of events by itself, so small events never wait for another stream. Anything more
-//! needs a share of the budget, and holds it until it is sent. A live watch that gets no share falls behind, and a watch
-//! that catches up waits for one. A stream is evicted if its client stops reading while another stream lacks a share.
+//! A stream may queue [`FREE_BYTES`] of events by itself. Anything more needs a share of the budget, and holds it until it
+//! is sent, which takes as long as the client likes. So the budget is divided, and what a stream takes only to be fast is never
+//! missing for another stream's next event:
+//!
+//! | pool | size | what it covers |
+//! |---|---|---|
+//! | common | a half | anything that fits: live events, full steps of history, whole revisions |
+//! | small, large | a quarter each | the next event of a watch that got no common share; one for each stream |
+//! | oversized | one share of any size | a revision that fits into no other pool |
+//!
+//! A stream is evicted if its client stops reading while another stream lacks a share.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Notify, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
 
 /// Bytes of events that a stream may queue without a share.
@@ -23,22 +31,38 @@ const SHORTAGE_INTERVAL: Duration = Duration::from_millis(400);
 const COPIES: usize = 2;
 /// Bytes that one semaphore permit stands for.
 const UNIT_BYTES: usize = 256;
+/// The largest share of the small pool is 1/N of the budget. That is 256 KiB of events by default.
+const SMALL_DIVISOR: u32 = 256;
+/// The same for the large pool: 4 MiB, which covers the largest value together with its predecessor.
+const LARGE_DIVISOR: u32 = 16;
 
 /// The memory budget of all watch streams.
 #[derive(Debug)]
 pub(super) struct Budget {
     units: u32,
+    common: Pool,
+    small: Pool,
+    large: Pool,
+    oversized: Pool,
+    /// How often any stream has lacked a share.
+    shortages: AtomicU64,
+}
+
+#[derive(Debug)]
+struct Pool {
+    units: u32,
     free: Arc<Semaphore>,
     /// Streams that have had no share yet wait for it one at a time, so that a crowd of them delays a reader only once.
     newcomers: tokio::sync::Mutex<()>,
-    /// How often any stream has lacked a share.
-    shortages: AtomicU64,
 }
 
 /// The part of the budget that covers some events. Streams that send the same bytes use one share.
 #[derive(Debug)]
 pub(super) struct Share {
-    units: OwnedSemaphorePermit,
+    /// The size of the events that it covers.
+    pub(super) bytes: usize,
+    _units: OwnedSemaphorePermit,
+    _turn: Option<OwnedMutexGuard<()>>,
     /// The encoded events, once one of several streams has sent them.
     pub(super) chunks: Mutex<Option<Vec<Bytes>>>,
 }
@@ -48,8 +72,13 @@ pub(super) struct Share {
 pub(super) struct Account {
     holds: AtomicUsize,
     first_hold: Notify,
+    has_had_share: AtomicBool,
+    /// Locked by the one share that the stream has waited for.
+    turn: Arc<tokio::sync::Mutex<()>>,
     /// Grows whenever the client reads.
     progress: AtomicU64,
+    /// The bytes sent on a connection that serves only this stream. They count as progress too.
+    pub(super) connection: OnceLock<Arc<AtomicU64>>,
     /// This stream's part of [`Budget::shortages`].
     shortages: AtomicU64,
 }
@@ -61,43 +90,77 @@ pub(crate) struct Hold {
     account: Arc<Account>,
 }
 
-impl Budget {
-    pub(super) fn new(bytes: u64) -> Self {
-        let most = u32::try_from(Semaphore::MAX_PERMITS).unwrap_or(u32::MAX);
-        let units = u32::try_from(bytes / UNIT_BYTES as u64).unwrap_or(most).clamp(1, most);
+fn units_for(bytes: usize) -> u32 {
+    u32::try_from(bytes.saturating_mul(COPIES).div_ceil(UNIT_BYTES)).unwrap_or(u32::MAX)
+}
+
+impl Pool {
+    fn new(units: u32) -> Self {
         Self {
             units,
             free: Arc::new(Semaphore::new(units as usize)),
             newcomers: tokio::sync::Mutex::default(),
+        }
+    }
+
+    async fn acquire(&self, units: u32) -> OwnedSemaphorePermit {
+        self.free.clone().acquire_many_owned(units).await.expect("the semaphore is never closed")
+    }
+}
+
+impl Budget {
+    pub(super) fn new(bytes: u64) -> Self {
+        let most = u32::try_from(Semaphore::MAX_PERMITS).unwrap_or(u32::MAX);
+        let units = u32::try_from(bytes / UNIT_BYTES as u64).unwrap_or(most).min(most);
+        Self {
+            units,
+            common: Pool::new(units / 2),
+            small: Pool::new(units / 4),
+            large: Pool::new(units / 4),
+            oversized: Pool::new(1),
             shortages: AtomicU64::new(0),
         }
     }
 
-    /// Events that exceed the whole budget take all of it.
-    fn packages_for(&self, bytes: usize) -> u32 {
-        u32::try_from(bytes.saturating_mul(COPIES).div_ceil(UNIT_BYTES)).unwrap_or(u32::MAX).min(self.units)
+    /// Returns the bytes of events that the whole common pool covers.
+    pub(super) fn common_bytes(&self) -> usize {
+        self.common.units as usize * UNIT_BYTES / COPIES
     }
 
-    /// True if `share` is large enough for `bytes` of events.
-    pub(super) fn covers(&self, share: &Share, bytes: usize) -> bool {
-        share.units.num_permits() >= self.packages_for(bytes) as usize
-    }
-
-    /// Takes a share for `bytes` of events, if it is free and no stream waits.
+    /// Takes a common or the oversized share for `bytes` of events, if it is free and no stream waits for it.
     pub(super) fn try_take(&self, bytes: usize, account: &Account) -> Option<Arc<Share>> {
-        let units = self.free.clone().try_acquire_many_owned(self.packages_for(bytes));
-        units.inspect_err(|_| self.report_shortage(account)).ok().map(Share::new)
+        let (pool, units) = match units_for(bytes) {
+            units if units <= self.common.units => (&self.common, units),
+            _ => (&self.oversized, 1),
+        };
+        let units = pool.free.clone().try_acquire_many_owned(units);
+        units.inspect_err(|_| self.report_shortage(account)).ok().map(|units| Share::new(bytes, units, None))
     }
 
-    /// Waits for a share for `bytes` of events.
-    pub(super) async fn take(&self, bytes: usize, account: &Account, is_newcomer: bool) -> Arc<Share> {
+    /// Waits for a share for `bytes` of events: a common one, or one of the pool for their size. The stream first has to send
+    /// the events for which it waited before.
+    pub(super) async fn take(&self, bytes: usize, account: &Account) -> Arc<Share> {
+        let turn = account.turn.clone().lock_owned().await;
+        let units = units_for(bytes);
+        let (pool, pool_units) = if units <= self.units / SMALL_DIVISOR {
+            (&self.small, units)
+        } else if units <= self.units / LARGE_DIVISOR {
+            (&self.large, units)
+        } else {
+            (&self.oversized, 1)
+        };
         let mut acquire = std::pin::pin!(async {
-            let _turn = if is_newcomer { Some(self.newcomers.lock().await) } else { None };
-            self.free.clone().acquire_many_owned(self.packages_for(bytes)).await
+            let is_newcomer = !account.has_had_share.load(Relaxed);
+            let _first = if is_newcomer { Some(pool.newcomers.lock().await) } else { None };
+            tokio::select! {
+                biased;
+                units = self.common.acquire(units), if units <= self.common.units => units,
+                units = pool.acquire(pool_units) => units,
+            }
         });
         loop {
             match timeout(SHORTAGE_INTERVAL, &mut acquire).await {
-                Ok(units) => return Share::new(units.expect("the semaphore is never closed")),
+                Ok(units) => return Share::new(bytes, units, Some(turn)),
                 Err(_) => self.report_shortage(account),
             }
         }
@@ -114,33 +177,48 @@ impl Budget {
         let shortages_of_others =
             || self.shortages.load(Relaxed).wrapping_sub(account.shortages.load(Relaxed));
         loop {
-            let (progress, shortages) = (account.progress.load(Relaxed), shortages_of_others());
+            let (progress, shortages) = (account.progress(), shortages_of_others());
             if account.holds.load(Relaxed) == 0 {
                 account.first_hold.notified().await;
                 continue;
             }
             sleep(STALL_TIMEOUT).await;
-            if account.progress.load(Relaxed) == progress && shortages_of_others() != shortages {
+            if account.progress() == progress && shortages_of_others() != shortages {
                 return;
             }
         }
     }
 
-    /// Returns the bytes that are taken.
+    /// Returns the bytes that are taken, without the oversized share.
     #[cfg(test)]
     pub(super) fn used_bytes(&self) -> usize {
-        (self.units as usize - self.free.available_permits()) * UNIT_BYTES
+        let used = |pool: &Pool| pool.units as usize - pool.free.available_permits();
+        (used(&self.common) + used(&self.small) + used(&self.large)) * UNIT_BYTES
+    }
+
+    #[cfg(test)]
+    pub(super) fn has_oversized_share(&self) -> bool {
+        self.oversized.free.available_permits() == 0
+    }
+
+    /// Takes all that is free in any pool.
+    #[cfg(test)]
+    pub(super) fn exhaust(&self) {
+        for pool in [&self.common, &self.small, &self.large, &self.oversized] {
+            pool.free.forget_permits(usize::MAX);
+        }
     }
 }
 
 impl Share {
-    fn new(units: OwnedSemaphorePermit) -> Arc<Self> {
-        Arc::new(Self { units, chunks: Mutex::default() })
+    fn new(bytes: usize, units: OwnedSemaphorePermit, turn: Option<OwnedMutexGuard<()>>) -> Arc<Self> {
+        Arc::new(Self { bytes, _units: units, _turn: turn, chunks: Mutex::default() })
     }
 }
 
 impl Account {
     pub(super) fn hold(self: &Arc<Self>, share: Arc<Share>) -> Hold {
+        self.has_had_share.store(true, Relaxed);
         if self.holds.fetch_add(1, Relaxed) == 0 {
             self.first_hold.notify_one();
         }
@@ -152,6 +230,10 @@ impl Account {
         while self.holds.load(Relaxed) > 0 {
             sleep(STALL_TIMEOUT).await;
         }
+    }
+
+    fn progress(&self) -> u64 {
+        self.progress.load(Relaxed) + self.connection.get().map_or(0, |sent| sent.load(Relaxed))
     }
 
     pub(super) fn note_progress(&self) {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use kv_types::controls::{Control, active};
-use kv_types::{Rejection, Revision, RevisionEvents};
+use kv_types::{KeyRange, Rejection, Revision, RevisionEvents};
 use state_machine::{Unloaded, Written};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -16,7 +16,7 @@ use crate::auth::roles::revokes_application_token;
 const FEED_BATCHES: usize = 1024;
 /// Maximum number of batches that are dispatched together, so that a busy store sends fewer, larger responses.
 const ROUND_BATCHES: usize = 64;
-/// Revisions read from history in one step.
+/// Events read from history in one step.
 pub(crate) const HISTORY_STEP: usize = 256;
 
 /// A notification from the apply path to the watch dispatcher.
@@ -167,9 +167,9 @@ impl Dispatcher {
                 return;
             }
             let mut unloaded = Unloaded::default();
-            match self.history.history_in_memory(from, HISTORY_STEP, &mut unloaded) {
-                Ok(revisions) if revisions.is_empty() => return,
-                Ok(revisions) => self.offer(&revisions, &unloaded),
+            match self.history.history_in_memory(&KeyRange::prefix(""), from, HISTORY_STEP, &mut unloaded) {
+                Ok(page) if page.revisions.is_empty() => return,
+                Ok(page) => self.offer(&page.revisions, &unloaded),
                 Err(Rejection::Compacted { compact_revision }) if compact_revision > from => {
                     tracing::warn!(
                         from,

@@ -1,12 +1,13 @@
 //! Tracks all watches and their positions, and routes events to their streams. One briefly held lock guards it all.
 
 use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use kv_types::{Event, Rejection, Revision, RevisionEvents};
+use kv_types::{Event, KeyRange, Rejection, Revision, RevisionEvents};
 use parking_lot::Mutex;
-use state_machine::{Auth, Unloaded};
+use state_machine::{Auth, HistoryPage, Unloaded};
 use tokio::sync::{Notify, watch};
 use tonic::Status;
 
@@ -57,20 +58,25 @@ pub trait History: Send + Sync + 'static {
     fn revision(&self) -> Revision;
     /// Returns the current version of the users and roles.
     fn auth_version(&self) -> AuthVersion;
-    /// Returns the events of up to `max` complete revisions, starting at `from`. Fails if `from` is compacted.
-    fn history(&self, from: Revision, max: usize) -> Result<Vec<RevisionEvents>, Rejection>;
-
-    /// Like [`History::history`], but leaves out the values that are on disk and adds them to `unloaded`.
+    /// Returns about `max` events of `range` in complete revisions, starting at `from`. Fails if `from` is compacted. Leaves
+    /// out the values that are on disk, and adds them to `unloaded`.
     fn history_in_memory(
         &self,
+        range: &KeyRange,
         from: Revision,
         max: usize,
-        _unloaded: &mut Unloaded,
-    ) -> Result<Vec<RevisionEvents>, Rejection> {
-        self.history(from, max)
-    }
+        unloaded: &mut Unloaded,
+    ) -> Result<HistoryPage, Rejection>;
 
-    /// Loads the values that [`History::history_in_memory`] left out of `events`.
+    /// Like [`History::history_in_memory`], for the events at `positions` among all events of one revision.
+    fn events_in_memory(
+        &self,
+        revision: Revision,
+        positions: Range<usize>,
+        unloaded: &mut Unloaded,
+    ) -> Result<Vec<Event>, Rejection>;
+
+    /// Loads the values that were left out of `events`.
     fn load(&self, events: Vec<Event>, _unloaded: Unloaded) -> BoxFuture<'_, Result<Vec<Event>, Status>> {
         Box::pin(std::future::ready(Ok(events)))
     }
@@ -473,7 +479,7 @@ impl State {
         let needs_disk = events.lacks_value || (events.lacks_prev && watch.spec.prev_kv);
         let is_free =
             if needs_disk { events.bytes <= FREE_BYTES } else { entry.outbox.is_free(events.bytes) };
-        if !is_free {
+        if !is_free && !entry.outbox.is_full() {
             delivery.hold = shares.hold(&delivery, &entry.outbox);
         }
         let is_covered = is_free || delivery.hold.is_some();
@@ -507,7 +513,6 @@ mod tests {
     use std::sync::atomic::AtomicU64;
 
     use futures_util::{FutureExt, StreamExt};
-    use kv_types::KeyRange;
 
     use super::super::rights::Unrestricted;
     use super::super::stream::Headers;

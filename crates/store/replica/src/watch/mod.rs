@@ -17,8 +17,9 @@
 //! * A watch also lags if an event needs a value that is on disk. Its control task reads the value.
 //! * All of a stream's responses pass through its one queue. So `created` precedes events, a progress notification
 //!   follows every event that it covers, and `canceled` comes last.
-//! * All streams share a memory budget. A watch also lags if its event gets no share. A stream whose client has stopped
-//!   reading ends with an error when others need its share.
+//! * All streams share a memory budget. A watch also lags if its event gets no share. It then needs a share for only one
+//!   event at a time, because a large revision is sent in parts. A stream whose client has stopped reading ends with an
+//!   error when others need its share.
 //! * Installing a peer's checkpoint is handled as one more gap.
 //! * A watch gets no event that was written after its caller lost the permission. Permissions are checked after events
 //!   are read and before they are queued: by the control task at each step of history, and by the dispatcher whenever
@@ -30,8 +31,10 @@ mod frames;
 mod hub;
 mod index;
 mod outbox;
+mod parts;
 mod responses;
 mod rights;
+mod step;
 mod stream;
 #[cfg(test)]
 mod tests;

@@ -5,6 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use axum::body::Bytes;
+use etcd_api::pb::etcdserverpb::WatchResponse;
+use futures_util::stream::BoxStream;
 use kv_types::{Event, EventKind, KeyRange, Revision};
 use parking_lot::Mutex;
 use state_machine::Unloaded;
@@ -19,6 +21,8 @@ use super::stream::Headers;
 pub(crate) const QUEUE_ENTRIES: usize = 1024;
 /// Capacity of a stream's queue in bytes of events. It bounds one client's part of the budget.
 pub(crate) const QUEUE_BYTES: usize = 4 * 1024 * 1024;
+/// A revision in parts fills the queue until its last part is taken. A part may wait for a share, so no entry behind it may hold one.
+pub(super) const PARTS_WEIGHT: usize = QUEUE_BYTES;
 /// Approximate memory of an event without its keys and values.
 const EVENT_OVERHEAD_BYTES: usize = 128;
 
@@ -72,6 +76,27 @@ pub(crate) enum Out {
     Progress { id: i64, revision: Revision },
     /// The events of one or more complete revisions.
     Events(Delivery),
+    /// The events of one revision, which are read as the client receives them.
+    Parts(Parts),
+}
+
+/// The parts of one revision. An error ends the stream.
+pub(crate) struct Parts(pub(super) BoxStream<'static, Result<Part, Status>>);
+
+impl std::fmt::Debug for Parts {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Parts")
+    }
+}
+
+/// Some consecutive fields of a response.
+pub(super) struct Part {
+    pub(super) response: WatchResponse,
+    /// The encoded size of the whole response, if this is its first part.
+    pub(super) message_bytes: Option<usize>,
+    pub(super) ends_message: bool,
+    /// `None` if the events fit into the stream's [`FREE_BYTES`].
+    pub(super) hold: Option<Hold>,
 }
 
 /// Events for one watch, shared with other watches of the same range.
@@ -165,10 +190,9 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    /// Releases the bytes of an entry that has left the queue.
-    pub(super) fn note_taken(&self, out: &Out) {
+    /// Releases the [`weight`] of an entry that has left the queue.
+    pub(super) fn note_taken(&self, freed: usize) {
         self.account.note_progress();
-        let freed = weight(out);
         let before = self.bytes.fetch_sub(freed, Ordering::Relaxed);
         if [FREE_BYTES, QUEUE_BYTES].iter().any(|limit| before >= *limit && before - freed < *limit) {
             self.drained.notify_one();
@@ -201,8 +225,10 @@ impl Slot<'_> {
     }
 }
 
-fn weight(out: &Out) -> usize {
+/// Returns the bytes that an entry takes in the queue.
+pub(super) fn weight(out: &Out) -> usize {
     match out {
+        Out::Parts(_) => PARTS_WEIGHT,
         Out::Events(delivery) => delivery.events.bytes,
         Out::Created { .. } | Out::Rejected { .. } | Out::Canceled { .. } | Out::Progress { .. } => 0,
     }
@@ -224,6 +250,11 @@ impl Outbox {
     /// True if `bytes` more can be queued without a share of the budget.
     pub(super) fn is_free(&self, bytes: usize) -> bool {
         self.shared.bytes.load(Ordering::Relaxed) + bytes <= FREE_BYTES
+    }
+
+    /// True if no more events can be queued.
+    pub(super) fn is_full(&self) -> bool {
+        self.shared.bytes.load(Ordering::Relaxed) >= QUEUE_BYTES
     }
 
     /// True if the stream makes its own copy of each response.

@@ -3,23 +3,25 @@
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::task::{Context, Poll, ready};
 
 use axum::body::Bytes;
 use etcd_api::convert::event_to_wire;
 use etcd_api::pb::etcdserverpb::WatchResponse;
-use futures_util::Stream;
+use futures_util::{Stream, StreamExt as _};
 use kv_types::Event;
 use kv_types::limits::MAX_GRPC_MESSAGE_BYTES;
 use parking_lot::Mutex;
+use prost::Message as _;
 use prost::encoding::message;
 use tokio::sync::mpsc;
 use tonic::Status;
 
 use super::budget::Hold;
-use super::outbox::{Delivery, Out, Shared};
+use super::outbox::{Delivery, Out, PARTS_WEIGHT, Part, Parts, Shared, weight};
 use super::stream::Headers;
-use crate::rpc::framing::encode;
+use crate::rpc::framing::{begin_message, encode};
 
 /// Size limit of the events in a response of several revisions. gRPC clients accept 4 MiB by default.
 const RESPONSE_BYTES: usize = 3 * 1024 * 1024;
@@ -41,6 +43,10 @@ struct Reader {
     rest: mpsc::Receiver<Out>,
     shared: Arc<Shared>,
     headers: Headers,
+    /// The revision that is being sent in parts.
+    parts: Option<Parts>,
+    /// The parts so far, for a consumer that takes whole responses.
+    joined: Option<WatchResponse>,
     /// Responses that are built but not yet sent. One entry can yield several.
     ready: VecDeque<WatchResponse>,
     /// Encoded responses that are not yet sent.
@@ -49,6 +55,12 @@ struct Reader {
     hold: Option<Arc<Hold>>,
     on_eviction: Vec<Box<dyn FnOnce() + Send>>,
     done: bool,
+}
+
+/// What a stream sends next.
+enum Next {
+    Entry(Out),
+    Part(Box<Part>),
 }
 
 impl std::fmt::Debug for Reader {
@@ -63,6 +75,8 @@ impl Responses {
             rest,
             shared,
             headers,
+            parts: None,
+            joined: None,
             ready: VecDeque::new(),
             chunks: VecDeque::new(),
             hold: None,
@@ -98,7 +112,8 @@ impl Stream for Responses {
                 return Poll::Ready(Some(Ok(response)));
             }
             match ready!(reader.poll_out(cx)) {
-                Some(Ok(out)) => reader.take(out),
+                Some(Ok(Next::Entry(out))) => reader.take(out),
+                Some(Ok(Next::Part(part))) => reader.join(*part),
                 end => return Poll::Ready(end.map(|end| end.map(|_| WatchResponse::default()))),
             }
         }
@@ -114,6 +129,16 @@ impl StreamHandle {
     /// Declares that the consumer converts each response, so that no other stream's share covers it.
     pub(crate) fn mark_converted(&self) {
         self.0.lock().shared.mark_converted();
+    }
+
+    /// Records that the client has read a part of a response that the consumer holds.
+    pub(crate) fn note_progress(&self) {
+        self.0.lock().shared.account.note_progress();
+    }
+
+    /// Takes the growth of `sent_bytes` as a sign that the client reads. Only this stream may add to it.
+    pub(crate) fn follow_connection(&self, sent_bytes: Arc<AtomicU64>) {
+        self.0.lock().shared.account.connection.get_or_init(|| sent_bytes);
     }
 
     /// Returns the hold that covers the last response. Keep it as long as a copy of that response.
@@ -137,6 +162,8 @@ impl Reader {
     fn discard(&mut self) {
         self.rest.close();
         while self.rest.try_recv().is_ok() {}
+        self.parts = None;
+        self.joined = None;
         self.ready.clear();
         self.chunks.clear();
         self.hold = None;
@@ -149,11 +176,12 @@ impl Reader {
                 return Poll::Ready(Some(Ok(chunk)));
             }
             match ready!(self.poll_out(cx)?) {
-                Some(Out::Events(delivery)) => match delivery.sent() {
+                Some(Next::Part(part)) => self.encode_part(&part)?,
+                Some(Next::Entry(Out::Events(delivery))) => match delivery.sent() {
                     Some(sent) => return Poll::Ready(Some(Ok(sent))),
                     None => self.encode_events(&delivery)?,
                 },
-                Some(out) => {
+                Some(Next::Entry(out)) => {
                     self.take(out);
                     self.encode_ready()?;
                 }
@@ -184,31 +212,75 @@ impl Reader {
 
     fn encode_ready(&mut self) -> Result<(), Status> {
         while let Some(response) = self.ready.pop_front() {
-            let bytes = encode(&response)?;
-            if bytes.len() <= CHUNK_BYTES {
-                self.chunks.push_back(bytes);
-            } else {
-                self.chunks.extend(bytes.chunks(CHUNK_BYTES).map(Bytes::copy_from_slice));
-            }
+            self.push_chunks(encode(&response)?);
         }
         Ok(())
     }
 
-    /// Takes the next entry from the queue, and releases the previous one's share.
-    fn poll_out(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Out, Status>>> {
+    fn encode_part(&mut self, part: &Part) -> Result<(), Status> {
+        let len = part.response.encoded_len();
+        let mut bytes = match part.message_bytes {
+            Some(message_bytes) => begin_message(message_bytes, len)?,
+            None => Vec::with_capacity(len),
+        };
+        part.response.encode_raw(&mut bytes);
+        self.push_chunks(bytes.into());
+        Ok(())
+    }
+
+    fn push_chunks(&mut self, bytes: Bytes) {
+        if bytes.len() <= CHUNK_BYTES {
+            self.chunks.push_back(bytes);
+        } else {
+            self.chunks.extend(bytes.chunks(CHUNK_BYTES).map(Bytes::copy_from_slice));
+        }
+    }
+
+    fn join(&mut self, part: Part) {
+        match &mut self.joined {
+            Some(joined) => joined.events.extend(part.response.events),
+            None => self.joined = Some(part.response),
+        }
+        if part.ends_message {
+            self.ready.extend(self.joined.take());
+        }
+    }
+
+    /// Takes the next part of a revision or the next entry from the queue, and releases the previous one's share.
+    fn poll_out(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Next, Status>>> {
         self.hold = None;
         if self.done {
             return Poll::Ready(None);
+        }
+        if let Some(parts) = &mut self.parts {
+            match ready!(parts.0.poll_next_unpin(cx)) {
+                Some(Ok(mut part)) => {
+                    self.shared.account.note_progress();
+                    self.hold = part.hold.take().map(Arc::new);
+                    return Poll::Ready(Some(Ok(Next::Part(Box::new(part)))));
+                }
+                Some(Err(status)) => {
+                    self.discard();
+                    self.done = true;
+                    return Poll::Ready(Some(Err(status)));
+                }
+                None => {
+                    self.parts = None;
+                    self.shared.note_taken(PARTS_WEIGHT);
+                }
+            }
         }
         let Some(mut out) = ready!(self.rest.poll_recv(cx)) else {
             self.done = true;
             return Poll::Ready(self.shared.take_ending().map(Err));
         };
-        self.shared.note_taken(&out);
+        if !matches!(out, Out::Parts(_)) {
+            self.shared.note_taken(weight(&out));
+        }
         if let Out::Events(delivery) = &mut out {
             self.hold = delivery.hold.take().map(Arc::new);
         }
-        Poll::Ready(Some(Ok(out)))
+        Poll::Ready(Some(Ok(Next::Entry(out))))
     }
 
     fn take(&mut self, out: Out) {
@@ -240,6 +312,10 @@ impl Reader {
                 (revision, WatchResponse { watch_id: id, ..Default::default() })
             }
             Out::Events(delivery) => return self.take_events(&delivery),
+            Out::Parts(parts) => {
+                self.parts = Some(parts);
+                return;
+            }
         };
         self.ready.push_back(WatchResponse { header: Some(self.headers.header(revision)), ..response });
     }

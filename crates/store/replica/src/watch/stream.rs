@@ -12,8 +12,8 @@ use etcd_api::pb::etcdserverpb::watch_request::RequestUnion;
 use etcd_api::status::{NO_LEADER, SERVER_STOPPED};
 use futures_util::future::{BoxFuture, OptionFuture};
 use futures_util::{FutureExt as _, Stream, StreamExt};
-use kv_types::{Event, KeyRange, Rejection, Revision, RevisionEvents};
-use state_machine::Unloaded;
+use kv_types::{KeyRange, Rejection, Revision, RevisionEvents};
+use state_machine::{HistoryPage, Unloaded};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -21,9 +21,11 @@ use tonic::Status;
 use super::budget::{FREE_BYTES, Share};
 use super::dispatch::HISTORY_STEP;
 use super::hub::{Cancellation, History, Hub, Lagging, StreamKey, WatchKey};
-use super::outbox::{Delivery, KeyFilter, Matched, Out, Outbox, Slot, WatchSpec, size_in_memory};
+use super::outbox::{Delivery, KeyFilter, Matched, Out, Outbox, Slot, WatchSpec};
+use super::parts::split;
 use super::responses::{Responses, StreamHandle};
 use super::rights::WatchRights;
+use super::step::Step;
 use crate::rpc::leader_loss::leader_lost;
 
 /// Keeps the time of the first notification from overflowing.
@@ -104,7 +106,6 @@ pub(crate) fn serve_filtered(
         last_id: -1,
         behind: VecDeque::new(),
         waiting: None,
-        has_had_share: false,
         require_leader,
     };
     tokio::spawn(control.run(requests, responses.handle().clone()));
@@ -124,7 +125,6 @@ struct Control {
     behind: VecDeque<Lagging>,
     /// The wait for the share that the first of `behind` needs. It delays other streams unless it is polled or dropped.
     waiting: Option<BoxFuture<'static, Arc<Share>>>,
-    has_had_share: bool,
     require_leader: bool,
 }
 
@@ -299,13 +299,11 @@ impl Control {
     /// Delivers one step of history to the lagging watch that has waited longest, or starts to wait for its share.
     async fn catch_up(&mut self, slot: Slot<'_>, granted: Option<Arc<Share>>) -> Result<(), Status> {
         let Some(Lagging { key, next, spec, incomplete }) = self.behind.pop_front() else { return Ok(()) };
-        // Read this first, so that the history is complete up to it. An empty store is at revision 1 without events.
-        let reached = self.env.history.revision();
         let mut unloaded = Unloaded::default();
         let incomplete = incomplete.filter(|delivery| next <= delivery.revision);
-        let revisions = match &incomplete {
-            Some(delivery) => Ok(revisions_of(delivery, next)),
-            None => self.env.history.history_in_memory(next, HISTORY_STEP, &mut unloaded),
+        let page = match &incomplete {
+            Some(delivery) => Ok(page_of(delivery, next)),
+            None => self.env.history.history_in_memory(&spec.range, next, HISTORY_STEP, &mut unloaded),
         };
         let unloaded = incomplete.as_ref().map_or(unloaded, |delivery| delivery.events.unloaded.clone());
         // This follows the read, so that it sees every change of permissions that precedes one of the events.
@@ -315,12 +313,12 @@ impl Control {
             self.env.hub.cancel(key, Cancellation::Denied(reason_of(&status)), slot);
             return Ok(());
         }
-        let revisions = match revisions {
-            Ok(revisions) => revisions,
+        let page = match page {
+            Ok(page) => page,
             Err(rejection) => {
                 let compact_revision = match rejection {
                     Rejection::Compacted { compact_revision } => compact_revision,
-                    // `history` returns no other error. If it did, the watch would still be canceled rather than skip
+                    // The history returns no other error. If it did, the watch would still be canceled rather than skip
                     // events.
                     _ => 0,
                 };
@@ -329,83 +327,105 @@ impl Control {
                 return Ok(());
             }
         };
-        let (Step { events: mut wanted, last, stored_bytes, .. }, share) =
-            match self.affordable(|limit| select(&revisions, &spec, &unloaded, limit), granted) {
-                Ok(affordable) => affordable,
-                Err(bytes) => {
-                    self.behind.push_front(Lagging { key, next, spec, incomplete });
-                    self.wait_for_share(bytes);
-                    return Ok(());
+        let groups = || page.revisions.iter().map(|revision| &revision.events[..]);
+        let (step, cover) = self.affordable(|limit| Step::select(groups(), &spec, &unloaded, limit), granted);
+        let end = page.revisions.get(step.groups).map_or(next.max(page.last + 1), |later| later.revision);
+        drop(page);
+        // The gateway must hold a whole response, so it can use parts only as fragments.
+        let can_split = step.events.len() > 1 && (spec.fragment || !self.outbox.is_converted());
+        let count = step.events.len();
+        match cover {
+            Cover::Lacking if !can_split => {
+                self.behind.push_front(Lagging { key, next, spec, incomplete });
+                self.wait_for_share(step.bytes);
+                return Ok(());
+            }
+            // Parts are read from the history, so it has to decide whether the revision still exists.
+            Cover::Lacking if incomplete.is_some() => {
+                self.behind.push_front(Lagging { key, next, spec, incomplete: None });
+                return Ok(());
+            }
+            Cover::Lacking => {
+                let account = self.outbox.account().clone();
+                slot.put(Out::Parts(split(&self.env, account, spec.clone(), &step, &unloaded)));
+                self.release_shares();
+            }
+            Cover::Sufficient(_) if count == 0 => {}
+            Cover::Sufficient(share) => {
+                let mut wanted = step.events;
+                if step.stored_bytes > 0 {
+                    let history = self.env.history.clone();
+                    wanted = match history.load(wanted, unloaded).await {
+                        // The values may have been compacted while the client did not read. The history tells.
+                        Err(_) if incomplete.is_some() => {
+                            self.behind.push_front(Lagging { key, next, spec, incomplete: None });
+                            return Ok(());
+                        }
+                        loaded => loaded?,
+                    };
                 }
-            };
-        if stored_bytes > 0 {
-            let history = self.env.history.clone();
-            wanted = match history.load(wanted, unloaded).await {
-                // The values may have been compacted while the client did not read. The history tells.
-                Err(_) if incomplete.is_some() => {
-                    self.behind.push_front(Lagging { key, next, spec, incomplete: None });
-                    return Ok(());
-                }
-                loaded => loaded?,
-            };
+                let mut events = Matched::default();
+                wanted.iter().for_each(|event| events.push(event));
+                let (events, hold) = (Arc::new(events), share.map(|share| self.outbox.account().hold(share)));
+                slot.put(Out::Events(Delivery {
+                    spec: spec.clone(),
+                    from: next,
+                    revision: end - 1,
+                    events,
+                    hold,
+                }));
+            }
         }
-        let end = last.map_or(next.max(reached + 1), |last| last + 1);
-        let mut events = Matched::default();
-        wanted.iter().for_each(|event| events.push(event));
-        if !events.events.is_empty() {
-            self.env.hub.count_delivered(events.events.len());
-            let events = Arc::new(events);
-            self.has_had_share |= share.is_some();
-            let hold = share.map(|share| self.outbox.account().hold(share));
-            slot.put(Out::Events(Delivery {
-                spec: spec.clone(),
-                from: next,
-                revision: end - 1,
-                events,
-                hold,
-            }));
-        }
+        self.env.hub.count_delivered(count);
         if !self.env.hub.rejoin(key, end, checked) {
             self.behind.push_back(Lagging { key, next: end, spec, incomplete });
         }
         Ok(())
     }
 
-    /// Returns a full step if the budget covers it, and otherwise a minimal one. Fails with the size of the minimal
-    /// step if it has to wait. `select` builds a step within a size limit.
-    fn affordable(
-        &self,
-        select: impl Fn(usize) -> Step,
-        granted: Option<Arc<Share>>,
-    ) -> Result<(Step, Option<Arc<Share>>), usize> {
+    /// Returns a full step if the budget covers it, and otherwise a minimal one. `select` builds a step within a size limit.
+    fn affordable(&self, select: impl Fn(usize) -> Step, granted: Option<Arc<Share>>) -> (Step, Cover) {
         let (budget, account) = (&self.env.hub.budget, self.outbox.account());
-        let mut needed = 0;
-        for limit in [STEP_BYTES, FREE_BYTES] {
-            let step = select(limit);
+        let cover = |step: &Step| {
             if step.bytes <= FREE_BYTES {
-                return Ok((step, None));
+                return Cover::Sufficient(None);
             }
             let share = match &granted {
-                Some(share) => budget.covers(share, step.bytes).then(|| share.clone()),
+                Some(share) => (share.bytes >= step.bytes).then(|| share.clone()),
                 None => budget.try_take(step.bytes, account),
             };
-            if share.is_some() {
-                return Ok((step, share));
-            }
-            needed = step.bytes;
+            share.map_or(Cover::Lacking, |share| Cover::Sufficient(Some(share)))
+        };
+        let full = select(STEP_BYTES.min(budget.common_bytes()));
+        if let cover @ Cover::Sufficient(_) = cover(&full) {
+            return (full, cover);
         }
-        Err(needed)
+        let minimal = select(FREE_BYTES);
+        let cover = cover(&minimal);
+        (minimal, cover)
     }
 
     fn wait_for_share(&mut self, bytes: usize) {
-        // Streams that hold shares while they wait could block each other. The history has these events too.
+        self.release_shares();
+        let (budget, account) = (self.env.hub.budget.clone(), self.outbox.account().clone());
+        self.waiting = Some(Box::pin(async move { budget.take(bytes, &account).await }));
+    }
+
+    /// Drops the events that hold shares outside the queue, because streams that hold shares while they wait could block each
+    /// other. The history has these events too.
+    fn release_shares(&mut self) {
+        self.behind.extend(self.env.hub.take_lagging(self.stream));
         for lagging in &mut self.behind {
             lagging.incomplete.take_if(|delivery| delivery.hold.is_some());
         }
-        let (budget, account) = (self.env.hub.budget.clone(), self.outbox.account().clone());
-        let is_newcomer = !self.has_had_share;
-        self.waiting = Some(Box::pin(async move { budget.take(bytes, &account, is_newcomer).await }));
     }
+}
+
+/// Whether the budget covers a step.
+enum Cover {
+    /// With the step's share, if it needs one.
+    Sufficient(Option<Arc<Share>>),
+    Lacking,
 }
 
 /// A watch response has no field for a status code, so its reason includes the code in Go's format.
@@ -413,52 +433,15 @@ fn reason_of(status: &Status) -> String {
     format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
 }
 
-/// Groups a delivery's events from revision `from` on. The last group is empty, and marks the delivery's end.
-fn revisions_of(delivery: &Delivery, from: Revision) -> Vec<RevisionEvents> {
+/// Groups a delivery's events from revision `from` on.
+fn page_of(delivery: &Delivery, from: Revision) -> HistoryPage {
     let groups = delivery.events.events.chunk_by(|a, b| a.kv.mod_revision == b.kv.mod_revision);
     let revisions = groups
         .map(|events| RevisionEvents { revision: events[0].kv.mod_revision, events: events.to_vec().into() });
-    let end = RevisionEvents { revision: delivery.revision, events: Vec::new().into() };
-    revisions.filter(|revision| revision.revision >= from).chain([end]).collect()
-}
-
-/// The events that a watch wants from some consecutive revisions.
-#[derive(Default)]
-struct Step {
-    events: Vec<Event>,
-    /// The last of those revisions.
-    last: Option<Revision>,
-    /// The size of the events once they are loaded.
-    bytes: usize,
-    /// The size of the values that the events lack.
-    stored_bytes: usize,
-}
-
-/// Takes the first revisions whose events fit into `limit` bytes, and at least one that has events.
-fn select(revisions: &[RevisionEvents], spec: &WatchSpec, unloaded: &Unloaded, limit: usize) -> Step {
-    let mut step = Step::default();
-    for revision in revisions {
-        let (start, mut in_memory, mut stored) = (step.events.len(), 0, 0);
-        for event in
-            revision.events.iter().filter(|event| spec.range.contains(&event.kv.key) && spec.wants(event))
-        {
-            let event = Event { prev: event.prev.clone().filter(|_| spec.prev_kv), ..event.clone() };
-            in_memory += size_in_memory(&event);
-            stored += std::iter::once(&event.kv)
-                .chain(&event.prev)
-                .filter_map(|kv| unloaded.lacks(kv))
-                .sum::<usize>();
-            step.events.push(event);
-        }
-        if start > 0 && step.bytes + in_memory + stored > limit {
-            step.events.truncate(start);
-            break;
-        }
-        step.last = Some(revision.revision);
-        step.bytes += in_memory + stored;
-        step.stored_bytes += stored;
+    HistoryPage {
+        revisions: revisions.filter(|revision| revision.revision >= from).collect(),
+        last: delivery.revision,
     }
-    step
 }
 
 fn spec(request: pb::WatchCreateRequest, filter: Option<KeyFilter>) -> WatchSpec {

@@ -1,5 +1,6 @@
 //! Tests the guarantees of watches (order, no gaps, explicit cancellation) on an in-memory `Core`, without Raft or gRPC.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -7,9 +8,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use etcd_api::pb::etcdserverpb as pb;
 use futures_util::StreamExt;
-use kv_types::{Batch, Command, Op, Origin, PutRequest, Rejection, Revision, RevisionEvents, Sequenced, Txn};
+use kv_types::{
+    Batch, Command, Event, KeyRange, Op, Origin, PutRequest, Rejection, Revision, Sequenced, Txn,
+};
 use parking_lot::Mutex;
-use state_machine::{Core, EntryPosition, Written};
+use state_machine::{Core, EntryPosition, HistoryPage, Unloaded, Written};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -33,8 +36,23 @@ impl History for Store {
         self.0.lock().0.auth().into()
     }
 
-    fn history(&self, from: Revision, max: usize) -> Result<Vec<RevisionEvents>, Rejection> {
-        self.0.lock().0.history(from, max)
+    fn history_in_memory(
+        &self,
+        range: &KeyRange,
+        from: Revision,
+        max: usize,
+        unloaded: &mut Unloaded,
+    ) -> Result<HistoryPage, Rejection> {
+        self.0.lock().0.history_in_memory(range, from, max, unloaded)
+    }
+
+    fn events_in_memory(
+        &self,
+        revision: Revision,
+        positions: Range<usize>,
+        unloaded: &mut Unloaded,
+    ) -> Result<Vec<Event>, Rejection> {
+        self.0.lock().0.events_in_memory(revision, positions, unloaded)
     }
 }
 

@@ -9,5 +9,6 @@ mod etcd_responses;
 mod increments; // Incremental snapshots.
 mod leases;
 mod pinned; // Export of a point-in-time view.
+mod replay;
 mod rig; // The test fixture.
 mod strategies; // Generators for proptest.
