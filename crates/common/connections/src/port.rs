@@ -8,7 +8,7 @@ use std::sync::{Arc, Once};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::socket_owner;
-use crate::tcp::configure_tcp;
+use crate::tcp::{configure_tcp, shorten_send_queue};
 
 const ROOT: u32 = 0;
 
@@ -22,11 +22,12 @@ pub fn own_uid() -> u32 {
 pub struct TcpPort {
     listener: TcpListener,
     checks_accounts: bool,
+    has_short_send_queues: bool,
 }
 
 impl From<TcpListener> for TcpPort {
     fn from(listener: TcpListener) -> Self {
-        Self { listener, checks_accounts: false }
+        Self { listener, checks_accounts: false, has_short_send_queues: false }
     }
 }
 
@@ -36,7 +37,7 @@ impl TcpPort {
     pub fn checking_accounts(listener: TcpListener) -> Self {
         static WARNING: Once = Once::new();
         let cause = match listener.local_addr().and_then(socket_owner::of_listener) {
-            Ok(uid) if uid == own_uid() => return Self { listener, checks_accounts: true },
+            Ok(uid) if uid == own_uid() => return Self { checks_accounts: true, ..listener.into() },
             Ok(uid) => format!("it reports uid {uid} for this process's own socket"),
             Err(error) => error.to_string(),
         };
@@ -50,6 +51,12 @@ impl TcpPort {
         listener.into()
     }
 
+    /// Makes the kernel queue few unsent bytes for each connection, so that the server notices when a slow client reads.
+    #[must_use]
+    pub fn with_short_send_queues(self) -> Self {
+        Self { has_short_send_queues: true, ..self }
+    }
+
     /// Returns the bound address.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
@@ -59,6 +66,9 @@ impl TcpPort {
     pub async fn accept(&self) -> io::Result<(TcpStream, SocketAddr, Option<Stranger>)> {
         let (stream, address) = self.listener.accept().await?;
         configure_tcp(&stream)?;
+        if self.has_short_send_queues {
+            shorten_send_queue(&stream);
+        }
         let stranger = if self.checks_accounts { Stranger::of(&stream) } else { None };
         Ok((stream, address, stranger))
     }

@@ -17,6 +17,8 @@ const FLUSH_BYTES: usize = 64 * 1024;
 /// Bytes that a connection sends before it yields to the thread's other connections. A client may accept megabytes at
 /// once, which would block the thread for milliseconds.
 const YIELD_BYTES: usize = 256 * 1024;
+/// Size limit of the buffer. A full turn's bytes always fit.
+const MAX_BUFFER_BYTES: usize = FLUSH_BYTES + YIELD_BYTES;
 /// Maximum buffer capacity that is kept after everything is sent.
 const RETAINED_CAPACITY: usize = 16 * 1024;
 
@@ -44,6 +46,14 @@ impl<C: AsyncWrite + Unpin> Outgoing<C> {
         self.sent = 0;
         self.buffer.clear();
         Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    /// Copies as many bytes as fit into the buffer, and returns their number. The rest of a long frame stays with its owner,
+    /// which may count it against a memory budget.
+    fn accept(&mut self, bytes: &[u8]) -> usize {
+        let accepted = bytes.len().min(MAX_BUFFER_BYTES - self.buffer.len());
+        self.buffer.extend_from_slice(&bytes[..accepted]);
+        accepted
     }
 
     /// Sends what was written during a poll, and frees an unusually large buffer.
@@ -113,8 +123,7 @@ impl<C: AsyncWrite + Unpin> AsyncWrite for Buffered<C> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let mut outgoing = self.0.lock();
         ready!(outgoing.poll_capacity(cx))?;
-        outgoing.buffer.extend_from_slice(bytes);
-        Poll::Ready(Ok(bytes.len()))
+        Poll::Ready(Ok(outgoing.accept(bytes)))
     }
 
     fn poll_write_vectored(
@@ -124,8 +133,7 @@ impl<C: AsyncWrite + Unpin> AsyncWrite for Buffered<C> {
     ) -> Poll<io::Result<usize>> {
         let mut outgoing = self.0.lock();
         ready!(outgoing.poll_capacity(cx))?;
-        parts.iter().for_each(|part| outgoing.buffer.extend_from_slice(part));
-        Poll::Ready(Ok(parts.iter().map(|part| part.len()).sum()))
+        Poll::Ready(Ok(parts.iter().map(|part| outgoing.accept(part)).sum()))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -235,6 +243,15 @@ mod tests {
         }
         assert_eq!(*writes.lock(), [100]);
         assert!((FLUSH_BYTES..FLUSH_BYTES + 1000).contains(&written.get()), "{written:?}");
+    }
+
+    #[tokio::test]
+    async fn a_long_frame_is_not_copied_at_once() {
+        let (mut server, _connection, _) = connection(0);
+        let frame = vec![0; 4 * MAX_BUFFER_BYTES];
+        let parts = [io::IoSlice::new(&frame), io::IoSlice::new(b"\r\n")];
+        assert_eq!(server.write_vectored(&parts).await.unwrap(), MAX_BUFFER_BYTES);
+        assert!(server.write(&frame).now_or_never().is_none());
     }
 
     /// A client that is gone takes nothing for a quarter of an hour, until the system gives up.

@@ -87,6 +87,7 @@ struct Admitted {
 impl Gateway {
     async fn respond(self: Arc<Self>, request: Request) -> Response {
         let (head, body) = request.into_parts();
+        let version = head.version;
         let mut requests = Requests::new(body, self.decoder.clone());
         let Admitted { route, head, deadline } = match self.admit(&http::Request::from_parts(head, ())) {
             Ok(admitted) => admitted,
@@ -108,7 +109,7 @@ impl Gateway {
         };
         let responses = async { Responses::new(self.call(head.map(|()| body)).await, output) };
         if route.method.is_server_streaming() {
-            let response = async { responses.await?.into_lines(deadline).await };
+            let response = async { responses.await?.into_lines(deadline, version).await };
             before(deadline, response).await.unwrap_or_else(|status| errors::streaming(&status))
         } else {
             // The handler applies the deadline. Its code for an expired write only serves to stop gRPC clients' retries.

@@ -1,5 +1,6 @@
 //! Converts the response of a gRPC call to one JSON document, or to one line for each message of a stream.
 
+use std::iter::from_fn;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -7,7 +8,7 @@ use axum::response::Response;
 use bytes::{Buf as _, Bytes, BytesMut};
 use etcd_api::status::DEADLINE_EXCEEDED;
 use futures_util::{StreamExt as _, stream};
-use http::{HeaderMap, StatusCode};
+use http::{HeaderMap, StatusCode, Version};
 use http_body_util::BodyExt as _;
 use prost_reflect::MessageDescriptor;
 use tokio::time::{Instant, timeout_at};
@@ -96,7 +97,11 @@ impl Responses {
 
     /// Responds with a line for each message. As in etcd, the response starts with its first line, so that an error
     /// until then sets the HTTP status. A later error is the last line.
-    pub(super) async fn into_lines(mut self, deadline: Option<Instant>) -> Result<Response, Status> {
+    pub(super) async fn into_lines(
+        mut self,
+        deadline: Option<Instant>,
+        version: Version,
+    ) -> Result<Response, Status> {
         let Some(first) = self.line().await? else { return Ok(Response::default()) };
         let watch = self.watch.clone();
         let rest = stream::unfold(Some(self), move |responses| async move {
@@ -106,9 +111,20 @@ impl Responses {
                 Err(status) => Some((last_line(&status).into(), None)),
             }
         });
-        let lines = stream::iter([first]).chain(rest).map(Ok::<_, Status>);
-        let mut response = json_response(StatusCode::OK, Body::from_stream(lines));
-        // Clients such as etcd3gw parse each HTTP chunk as one message.
+        // Clients such as etcd3gw parse each chunk of HTTP/1 as one message, so there only the connection shows that a client
+        // reads a long line. HTTP/2 has no such chunks.
+        let frame_bytes = if version < Version::HTTP_2 { usize::MAX } else { CHUNK_BYTES };
+        let split = move |mut line: Bytes| {
+            stream::iter(from_fn(move || {
+                (!line.is_empty()).then(|| line.split_to(line.len().min(frame_bytes)))
+            }))
+        };
+        let reading = watch.clone();
+        let frames = stream::iter([first]).chain(rest).flat_map(split).map(move |frame| {
+            reading.iter().for_each(StreamHandle::note_progress);
+            Ok::<_, Status>(frame)
+        });
+        let mut response = json_response(StatusCode::OK, Body::from_stream(frames));
         response.extensions_mut().insert(WholeFrames);
         if let Some(watch) = watch {
             response.extensions_mut().insert(GatewayWatch(watch));

@@ -12,6 +12,7 @@ mod strangers;
 mod unix_socket;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use axum::Router;
@@ -199,7 +200,8 @@ pub(crate) fn serve(
                     () = stream.until_request() => {}
                     () = end.cancelled().then(|()| tokio::time::sleep(LAST_REQUEST_GRACE)) => return None,
                 }
-                let caller = Caller { listener: kind.name(), guard: address.guard(peer.is_tls), peer, close };
+                let (guard, http1_sent) = (address.guard(peer.is_tls), stream.http1_sent.clone());
+                let caller = Caller { listener: kind.name(), guard, peer, close, http1_sent };
                 Some((stream, counted(Arc::new(caller), routes, traffic)))
             };
             let (builder, end) = (builder.clone(), shutdown.clone());
@@ -240,6 +242,8 @@ struct Caller {
     peer: Peer,
     /// Cancel it to close the connection.
     close: CancellationToken,
+    /// The bytes sent, if the connection is HTTP/1.
+    http1_sent: Arc<AtomicU64>,
 }
 
 impl Caller {
@@ -302,6 +306,7 @@ fn counted(
             if let Some(caller) = gateway_caller
                 && let Some(gateway::GatewayWatch(watch)) = response.extensions().get()
             {
+                watch.follow_connection(caller.http1_sent.clone());
                 watch.on_eviction(move || caller.close.cancel());
             }
             let (response, first) = match permit_of(&response) {

@@ -59,7 +59,9 @@ async fn bind_all(
         let listener = binding.bind().await?;
         let serves_all =
             options.security.enable || options.insecure || is_mutual || kind == ListenerKind::Metrics;
-        open.push(Box::new(if serves_all { listener.into() } else { TcpPort::checking_accounts(listener) }));
+        let port = if serves_all { TcpPort::from(listener) } else { TcpPort::checking_accounts(listener) };
+        // A watcher whose reads go unnoticed may be evicted.
+        open.push(Box::new(if kind == ListenerKind::Client { port.with_short_send_queues() } else { port }));
     }
     Ok(open)
 }

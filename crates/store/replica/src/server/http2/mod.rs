@@ -18,6 +18,8 @@ mod resets;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -63,7 +65,14 @@ impl Inspection {
             client,
         };
         let (inspected, incomplete) = (BytesMut::new(), BytesMut::new());
-        Inspected { stream, inspector: Some(Box::new(inspector)), inspected, incomplete, linger: None }
+        Inspected {
+            stream,
+            inspector: Some(Box::new(inspector)),
+            inspected,
+            incomplete,
+            linger: None,
+            http1_sent: Arc::default(),
+        }
     }
 }
 
@@ -78,6 +87,8 @@ pub(super) struct Inspected<C> {
     incomplete: BytesMut,
     /// Present once the writing side is shut down.
     linger: Option<Pin<Box<tokio::time::Sleep>>>,
+    /// The bytes sent, if the connection is HTTP/1. They all belong to one response at a time.
+    pub(super) http1_sent: Arc<AtomicU64>,
 }
 
 struct Inspector {
@@ -222,6 +233,8 @@ impl<C: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Inspected<C> {
         let written = ready!(Pin::new(&mut self.stream).poll_write(cx, bytes))?;
         if let Some(inspector) = &mut self.inspector {
             inspector.send(&bytes[..written]);
+        } else {
+            self.http1_sent.fetch_add(written as u64, Relaxed);
         }
         Poll::Ready(Ok(written))
     }
@@ -253,8 +266,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Inspected<C> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-    use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+    use std::sync::atomic::AtomicUsize;
 
     use futures_util::FutureExt as _;
     use tokio::io::AsyncWriteExt as _;
@@ -307,6 +319,18 @@ mod tests {
         let mut read = vec![0; sent.len()];
         connection.read_exact(&mut read).await.unwrap();
         assert_eq!(read, sent);
+    }
+
+    #[tokio::test]
+    async fn only_http1_counts_its_bytes_as_those_of_one_response() {
+        for (request, counted) in [(&b"POST / HTTP/1.1\r\n\r\n"[..], 17), (PREFACE, 0)] {
+            let (mut client, server) = tokio::io::duplex(1000);
+            let mut connection = Inspection::start(Duration::ZERO).of(server, None);
+            client.write_all(request).await.unwrap();
+            connection.read_exact(&mut vec![0; request.len()]).await.unwrap();
+            connection.write_all(&frame(PING, &[0; 8])).await.unwrap();
+            assert_eq!(connection.http1_sent.load(Relaxed), counted);
+        }
     }
 
     #[tokio::test(start_paused = true)]
