@@ -32,7 +32,6 @@ use prost::Message;
 use server_runtime::overload::{Overload, Work};
 use state_machine::{Core, HistoryPage, Unloaded};
 use tokio::sync::watch;
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
 
@@ -223,8 +222,7 @@ impl Context {
             let mut permit = if growth > 0 { self.try_admit_growth(growth)? } else { None };
             let pending = self.counters.pending();
             if growth > 0 && permit.is_none() {
-                let end = Instant::now() + deadline.timeout;
-                permit = Some(Box::pin(self.admit_growth(growth, end, &deadline, caller.as_ref())).await?);
+                permit = Some(Box::pin(self.admit_growth(growth, &deadline, caller.as_ref(), flow)).await?);
             }
             let outcome = proposed.await;
             drop((pending, permit));

@@ -5,16 +5,18 @@
 //! might use up the remaining space. Waiting instead of rejecting matters because those writes may be overwrites.
 //!
 //! Every member admits writes independently, so each takes an equal share of the remaining space.
+//!
+//! The waiting writes are ordered as in the proposer's backlog, or this queue would undo the fairness of that one.
 
-use std::pin::pin;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use consensus::{DiskSpace, NotSent, ProposeError, RaftStatus};
 use etcd_api::status::rejection_to_status;
+use fair_queue::{FairQueue, Flow, Ticket};
 use kv_types::{Command, Op, PutRequest, Rejection, Txn};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 use super::Context;
@@ -25,6 +27,8 @@ use crate::rpc::deadline::Deadline;
 const WRITE_OVERHEAD: u64 = 256;
 /// Bytes of writes that may wait for admission; the proposer allows as many in flight.
 const MAX_WAITING_BYTES: u64 = 64 << 20;
+/// The part of its timeout that a write may wait behind other writes. It needs the rest to commit.
+const MAX_WAIT: f64 = 0.67;
 
 /// What the last measurement of this replica's disk allows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -43,16 +47,71 @@ struct Accounts {
     /// Bytes of admitted writes that have no outcome yet.
     in_flight: u64,
     disk: DiskBudget,
+    queue: FairQueue<Arc<Waiter>>,
+    /// Bytes of the writes in the queue.
+    waiting: u64,
+    /// The number of writes that were admitted after waiting.
+    served: u64,
+}
+
+#[derive(Debug)]
+struct Waiter {
+    bytes: u64,
+    /// Set when the write is taken from the queue.
+    verdict: OnceLock<Verdict>,
+    wake: Notify,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Verdict {
+    Admitted,
+    Overloaded,
+}
+
+impl Waiter {
+    fn decide(&self, verdict: Verdict) {
+        self.verdict.get_or_init(|| verdict);
+        self.wake.notify_one();
+    }
+}
+
+impl Accounts {
+    /// True if a write may join those in flight, which together may have `limit` bytes.
+    fn fits(&self, bytes: u64, limit: u64) -> bool {
+        self.in_flight == 0 || self.in_flight + bytes <= limit
+    }
+
+    /// Admits all waiters that fit at once. If each woke the next, a busy runtime would admit only one write in each round.
+    fn admit_waiters(&mut self, limit: u64) {
+        while self.queue.first().is_some_and(|(_, waiter)| self.fits(waiter.bytes, limit))
+            && let Some((_, waiter)) = self.queue.pop()
+        {
+            self.waiting -= waiter.bytes;
+            self.in_flight += waiter.bytes;
+            self.served += 1;
+            waiter.decide(Verdict::Admitted);
+        }
+    }
+
+    fn remove(&mut self, ticket: Ticket) {
+        if let Some(waiter) = self.queue.remove(ticket) {
+            self.waiting -= waiter.bytes;
+            waiter.decide(Verdict::Overloaded);
+        }
+    }
+
+    /// Only the first waiter rechecks the space when the accounts change.
+    fn wake_first(&self) {
+        if let Some((_, waiter)) = self.queue.first() {
+            waiter.wake.notify_one();
+        }
+    }
 }
 
 /// Tracks the writes that are in flight or waiting for admission.
 #[derive(Debug, Default)]
 pub(crate) struct SpaceGate {
     accounts: Mutex<Accounts>,
-    waiting: AtomicU64,
-    /// Only the first waiter rechecks when the accounts change.
-    queue: tokio::sync::Mutex<()>,
-    changed: Notify,
     /// Asks the disk alarm task for a new measurement.
     pub(crate) measure_disk: Notify,
     /// The latest measurement, for the metrics.
@@ -61,33 +120,61 @@ pub(crate) struct SpaceGate {
 
 impl SpaceGate {
     pub(crate) fn set_disk_budget(&self, budget: DiskBudget) {
-        self.accounts.lock().disk = budget;
-        self.changed.notify_waiters();
+        let mut accounts = self.accounts.lock();
+        accounts.disk = budget;
+        accounts.wake_first();
+    }
+
+    /// Queues a write. In a full queue, the caller with the longest backlog loses its newest writes, which may include this one.
+    fn enqueue(&self, flow: Flow, bytes: u64) -> (Permit<'_>, Arc<Waiter>) {
+        let waiter = Arc::new(Waiter { bytes, verdict: OnceLock::new(), wake: Notify::new() });
+        let mut accounts = self.accounts.lock();
+        let ticket = accounts.queue.push(flow, bytes, waiter.clone());
+        accounts.waiting += bytes;
+        while let Some((last, dropped)) = accounts.queue.last()
+            && accounts.waiting - dropped.bytes > MAX_WAITING_BYTES
+        {
+            accounts.remove(last);
+        }
+        (Permit { gate: self, bytes, queued: Some((ticket, waiter.clone())) }, waiter)
     }
 }
 
-/// Counts a write as in flight until it is dropped.
-pub(super) struct Permit<'a>(&'a SpaceGate, u64);
+/// Counts a write as waiting or in flight until it is dropped.
+pub(super) struct Permit<'a> {
+    gate: &'a SpaceGate,
+    bytes: u64,
+    /// `None` if the write was admitted on arrival.
+    queued: Option<(Ticket, Arc<Waiter>)>,
+}
 
 impl Drop for Permit<'_> {
     fn drop(&mut self) {
-        self.0.accounts.lock().in_flight -= self.1;
-        self.0.changed.notify_waiters();
-    }
-}
-
-/// Counts a write as waiting until it is dropped.
-struct Waiting<'a>(&'a SpaceGate, u64);
-
-impl Drop for Waiting<'_> {
-    fn drop(&mut self) {
-        self.0.waiting.fetch_sub(self.1, Ordering::Relaxed);
+        let mut accounts = self.gate.accounts.lock();
+        match &self.queued {
+            Some((ticket, waiter)) if waiter.verdict.get() != Some(&Verdict::Admitted) => {
+                accounts.remove(*ticket)
+            }
+            _ => accounts.in_flight -= self.bytes,
+        }
+        accounts.wake_first();
     }
 }
 
 impl Context {
     /// Admits or rejects a write of `bytes`. Returns `None` if the write has to wait.
     pub(super) fn try_admit_growth(&self, bytes: u64) -> Result<Option<Permit<'_>>, Status> {
+        let Some((mut accounts, limit)) = self.admit_waiters()? else { return Ok(None) };
+        if !accounts.queue.is_empty() || !accounts.fits(bytes, limit) {
+            return Ok(None);
+        }
+        accounts.in_flight += bytes;
+        Ok(Some(Permit { gate: &self.space, bytes, queued: None }))
+    }
+
+    /// Admits the waiters that fit. Returns the accounts with the bytes that may be in flight, or `None` while the remaining
+    /// space is unknown. Fails if there is none.
+    fn admit_waiters(&self) -> Result<Option<(MutexGuard<'_, Accounts>, u64)>, Status> {
         let members_if_serving =
             |status: &RaftStatus| status.serving.then(|| status.members.len().max(1) as u64);
         let Some(members) = members_if_serving(&self.status.borrow()) else { return Ok(None) };
@@ -110,54 +197,70 @@ impl Context {
             self.space.measure_disk.notify_one();
             return Ok(None);
         };
-        if accounts.in_flight > 0 && accounts.in_flight + bytes > quota.min(disk) / members {
-            return Ok(None);
-        }
-        accounts.in_flight += bytes;
-        Ok(Some(Permit(&self.space, bytes)))
+        let limit = quota.min(disk) / members;
+        accounts.admit_waiters(limit);
+        Ok(Some((accounts, limit)))
     }
 
-    /// Waits until a write of `bytes` is admitted or rejected, at most until `end`.
+    /// Waits until a write of `bytes` is admitted or rejected. A write without a flow is the replica's own.
     pub(super) async fn admit_growth(
         &self,
         bytes: u64,
-        end: Instant,
         deadline: &Deadline,
         caller: Option<&CallerName>,
+        flow: Option<Flow>,
     ) -> Result<Permit<'_>, Status> {
         let not_sent = |reason| deadline.propose_error(&ProposeError::NotSent(reason));
-        let gate = &self.space;
-        let ahead = gate.waiting.fetch_add(bytes, Ordering::Relaxed);
-        let _waiting = Waiting(gate, bytes);
-        if ahead > MAX_WAITING_BYTES {
-            self.count_rejected_write(caller);
-            return Err(not_sent(NotSent::Overloaded));
-        }
-        let admitted = async {
-            let _first = gate.queue.lock().await;
-            let mut status = self.status.clone();
-            loop {
-                let started = status.wait_for(|status| status.serving || status.failed.is_some());
-                let serving = started.await.is_ok_and(|status| status.serving);
-                if !serving {
-                    return Err(deadline.propose_error(&ProposeError::Stopped));
-                }
-                let mut changed = pin!(gate.changed.notified());
-                changed.as_mut().enable();
-                if let Some(permit) = self.try_admit_growth(bytes)? {
-                    return Ok(permit);
-                }
-                changed.await;
+        let served = || self.space.accounts.lock().served;
+        let (arrival, served_before) = (Instant::now(), served());
+        let (permit, waiter) = self.space.enqueue(flow.unwrap_or_else(|| Flow::control_of(())), bytes);
+        let verdict = match timeout(deadline.timeout.mul_f64(MAX_WAIT), self.verdict(&waiter, deadline)).await
+        {
+            Ok(verdict) => Ok(verdict),
+            Err(_) if served() != served_before && *self.has_leader.borrow() => Ok(Ok(Verdict::Overloaded)),
+            // A start, an election or a stall is no overload.
+            Err(_) => {
+                timeout(deadline.timeout.saturating_sub(arrival.elapsed()), self.verdict(&waiter, deadline))
+                    .await
             }
         };
-        timeout_at(end, admitted).await.unwrap_or_else(|_| {
+        let Ok(verdict) = verdict else {
             let serving = self.status.borrow().serving;
-            Err(if serving && *self.has_leader.borrow() {
-                deadline.expired()
-            } else {
-                not_sent(NotSent::NoLeader)
-            })
-        })
+            let has_leader = serving && *self.has_leader.borrow();
+            return Err(if has_leader { deadline.expired() } else { not_sent(NotSent::NoLeader) });
+        };
+        match verdict? {
+            Verdict::Admitted => Ok(permit),
+            Verdict::Overloaded => {
+                self.count_rejected_write(caller);
+                Err(not_sent(NotSent::Overloaded))
+            }
+        }
+    }
+
+    /// Waits until a write is taken from the queue. Fails if the store is full or the replica has failed.
+    async fn verdict(&self, waiter: &Waiter, deadline: &Deadline) -> Result<Verdict, Status> {
+        let mut status = self.status.clone();
+        loop {
+            let was_serving = status.borrow().serving;
+            if waiter.verdict.get().is_none() {
+                self.admit_waiters()?;
+            }
+            if let Some(verdict) = waiter.verdict.get() {
+                return Ok(*verdict);
+            }
+            let starts = async {
+                let started = status.wait_for(|status| status.serving || status.failed.is_some());
+                started.await.is_ok_and(|status| status.serving)
+            };
+            tokio::select! {
+                biased;
+                () = waiter.wake.notified() => {}
+                is_serving = starts, if !was_serving => if !is_serving {
+                    return Err(deadline.propose_error(&ProposeError::Stopped));
+                },
+            }
+        }
     }
 }
 
@@ -193,4 +296,30 @@ fn txn_growth(txn: &Txn) -> u64 {
         Op::Range(_) | Op::DeleteRange(_) => 0,
     };
     txn.ops().map(growth).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BYTES: u64 = 1 << 20;
+
+    fn count(writes: &[(Permit<'_>, Arc<Waiter>)], verdict: Verdict) -> usize {
+        writes.iter().filter(|(_, waiter)| waiter.verdict.get() == Some(&verdict)).count()
+    }
+
+    #[test]
+    fn a_light_caller_passes_a_flood_that_has_filled_the_queue() {
+        let gate = SpaceGate::default();
+        let flood: Vec<_> = (0..100).map(|_| gate.enqueue(Flow::of("flood"), BYTES)).collect();
+        let rejected = count(&flood, Verdict::Overloaded);
+        assert_eq!(rejected as u64, 99 - MAX_WAITING_BYTES / BYTES);
+        let light = [gate.enqueue(Flow::of("light"), BYTES)];
+        assert_eq!(count(&flood, Verdict::Overloaded), rejected + 1);
+        gate.accounts.lock().admit_waiters(2 * BYTES);
+        assert_eq!((count(&flood, Verdict::Admitted), count(&light, Verdict::Admitted)), (1, 1));
+        drop((flood, light));
+        let accounts = gate.accounts.lock();
+        assert_eq!((accounts.in_flight, accounts.waiting, accounts.queue.len()), (0, 0, 0));
+    }
 }

@@ -26,9 +26,12 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::any;
-use etcd_api::status::DEADLINE_EXCEEDED;
+use etcd_api::status::{DEADLINE_EXCEEDED, TOO_MANY_REQUESTS};
+use fair_queue::{Flow, Gate, Permit, Wait};
+use futures_util::FutureExt as _;
 use http::{Method, StatusCode, header};
 use server_runtime::browser::Verdict;
+use server_runtime::overload::Work;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 use tower::ServiceExt as _;
@@ -39,12 +42,16 @@ use self::responses::{Responses, before};
 use self::routes::Route;
 use crate::auth::caller::Caller;
 use crate::context::Context;
+use crate::context::flows::CallerName;
 use crate::grpc::{KV_PATH, KvService, serve_kv};
 use crate::metrics::traffic::{CountedResponse, count_request, count_response};
+use crate::rpc::deadline::SERVER_TIMEOUT;
 use crate::rpc::response_budget::{first_frame, permit_of};
 use crate::rpc::size_limit::too_large_as_etcd;
 use crate::watch::with_frames;
 
+/// Large messages that are parsed at once. A parsed message can take many times the memory of its text.
+const LARGE_PARSERS: usize = 2;
 /// etcd's error for a client certificate that names a user.
 const NAMED_CERTIFICATE: &str =
     "CommonName of client sending a request against gateway will be ignored and not used as expected";
@@ -57,8 +64,8 @@ pub(crate) fn serves(path: &str) -> bool {
 /// Adds the gateway to `services`, the router of the gRPC services. The gateway checks its callers itself, because a
 /// route's permission is that of its method.
 pub(crate) fn mount(services: Router, context: &Arc<Context>) -> Router {
-    let decoder = Decoder::new(context.limits.message_bytes(), context.workers.clone());
-    let gateway = Arc::new(Gateway { context: context.clone(), services: services.clone(), decoder });
+    let parsers = Gate::new(LARGE_PARSERS, 0);
+    let gateway = Arc::new(Gateway { context: context.clone(), services: services.clone(), parsers });
     let handler = any(move |request: Request| gateway.clone().respond(request));
     routes::PREFIXES.iter().fold(services, |router, prefix| {
         router.route(prefix, handler.clone()).route(&format!("{prefix}{{*route}}"), handler.clone())
@@ -73,7 +80,7 @@ pub(crate) fn rejection(status: &Status) -> Response {
 struct Gateway {
     context: Arc<Context>,
     services: Router,
-    decoder: Decoder,
+    parsers: Gate,
 }
 
 /// A gRPC call that may proceed, still without its messages.
@@ -88,7 +95,8 @@ impl Gateway {
     async fn respond(self: Arc<Self>, request: Request) -> Response {
         let (head, body) = request.into_parts();
         let version = head.version;
-        let mut requests = Requests::new(body, self.decoder.clone());
+        let mut requests =
+            Requests::new(body, self.clone().decoder(Caller::from_parts(&head.headers, &head.extensions)));
         let Admitted { route, head, deadline } = match self.admit(&http::Request::from_parts(head, ())) {
             Ok(admitted) => admitted,
             Err(rejection) => return requests.discard(*rejection).await,
@@ -120,6 +128,19 @@ impl Gateway {
                 errors::unary(&if is_expired { Status::deadline_exceeded(DEADLINE_EXCEEDED) } else { status })
             })
         }
+    }
+
+    fn decoder(self: Arc<Self>, caller: Caller) -> Decoder {
+        let (message_bytes, workers) = (self.context.limits.message_bytes(), self.context.workers.clone());
+        let admit_large = move || self.clone().wait_for_parser(self.context.caller_name(&caller)).boxed();
+        Decoder::new(message_bytes, Box::new(admit_large), workers)
+    }
+
+    async fn wait_for_parser(self: Arc<Self>, caller: CallerName) -> Result<Permit, Status> {
+        self.parsers.acquire(Flow::of(&caller), Wait::at_most(SERVER_TIMEOUT)).await.map_err(|_| {
+            self.context.overload.rejected(Work::Write, &caller);
+            Status::resource_exhausted(TOO_MANY_REQUESTS)
+        })
     }
 
     /// Makes every check that needs no body. The error is the response to send.

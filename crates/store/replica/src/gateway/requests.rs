@@ -7,9 +7,10 @@ use axum::body::{Body, BodyDataStream};
 use axum::response::Response;
 use bytes::{Buf as _, Bytes};
 use consensus::{Workers, blocking};
+use fair_queue::Permit;
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};
 use prost_reflect::MessageDescriptor;
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -24,34 +25,30 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 const JSON_FACTOR: usize = 2;
 /// A message of this size is parsed on a blocking thread, so that it does not delay Raft.
 const LARGE_BYTES: usize = 64 << 10;
-/// Large messages that are parsed at once. A parsed message can take many times the memory of its text.
-const LARGE_PARSERS: usize = 2;
 /// Characters of a parser's error that are returned. It may quote a value of any length.
 const ERROR_CHARS: usize = 300;
 
-/// Converts JSON messages for all requests of a replica.
-#[derive(Clone)]
+/// Waits for the caller's turn to parse a large message.
+pub(super) type AdmitLarge = Box<dyn Fn() -> BoxFuture<'static, Result<Permit, Status>> + Send + Sync>;
+
+/// Converts the JSON messages of one request.
 pub(super) struct Decoder {
     max_bytes: usize,
-    parsers: Arc<Semaphore>,
+    admit_large: AdmitLarge,
     workers: Arc<dyn Workers>,
 }
 
 impl Decoder {
     /// `message_bytes` is the size limit of a gRPC message.
-    pub(super) fn new(message_bytes: usize, workers: Arc<dyn Workers>) -> Self {
-        Self {
-            max_bytes: JSON_FACTOR * message_bytes,
-            parsers: Arc::new(Semaphore::new(LARGE_PARSERS)),
-            workers,
-        }
+    pub(super) fn new(message_bytes: usize, admit_large: AdmitLarge, workers: Arc<dyn Workers>) -> Self {
+        Self { max_bytes: JSON_FACTOR * message_bytes, admit_large, workers }
     }
 
     async fn decode(&self, json: Vec<u8>, kind: MessageDescriptor) -> Result<Bytes, Status> {
         if json.len() < LARGE_BYTES {
             return to_grpc(&json, kind);
         }
-        let permit = self.parsers.clone().acquire_owned().await;
+        let permit = (self.admit_large)().await?;
         let parsed = blocking(&*self.workers, move || (to_grpc(&json, kind), permit)).await;
         parsed.map_err(|error| Status::internal(format!("failed to parse the request: {error}")))?.0
     }
@@ -216,7 +213,8 @@ mod tests {
         let chunks = stream::iter(text.as_bytes().chunks(size).map(Ok::<_, !>));
         let body = Body::from_stream(chunks.chain(stream::pending()));
         let kind = routes::find("/v3/auth/user/get").unwrap().method.input();
-        (Requests::new(body, Decoder::new(100, Arc::new(Threads))), kind)
+        let admit_large: AdmitLarge = Box::new(|| unreachable!("no message is large"));
+        (Requests::new(body, Decoder::new(100, admit_large, Arc::new(Threads))), kind)
     }
 
     #[tokio::test]
