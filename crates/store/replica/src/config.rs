@@ -118,9 +118,9 @@ server_runtime::config! {
         #[cluster_wide(Same)]
         "limits.txn-ops" => txn_ops: usize = MAX_TXN_OPS,
         /// Memory budget for large responses (1 MiB or more) that clients are still reading. A request that gets no
-        /// share before its deadline fails with "too many requests". A response larger than the budget is sent alone.
-        /// Watch streams share a separate budget of half this size. When it is exhausted, a stream whose client has read
-        /// nothing for 1s is ended.
+        /// share before its deadline fails with "too many requests". One caller holds at most 3/4 of it. A response that does
+        /// not fit and exceeds 1/16 of the budget is sent outside it, one at a time. Watch streams share a separate budget of
+        /// half this size. When a stream lacks a share, one whose client has read nothing for 1s is ended.
         "limits.answer-bytes" => answer_bytes: ByteSize = ByteSize(256 << 20),
         /// Interval between the leader's heartbeats. Must be less than `raft.election.min`. A shorter interval
         /// tolerates more lost heartbeats, but costs more CPU on an idle replica.

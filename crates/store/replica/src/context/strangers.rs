@@ -9,6 +9,7 @@ use server_runtime::audit::Audit;
 use tonic::Status;
 
 use super::Context;
+use crate::auth::caller::Caller;
 use crate::rpc::deadline::Deadline;
 
 /// The prefix of the registrations of dispatchers and nodes.
@@ -45,7 +46,7 @@ impl Context {
         let request = RangeRequest { range: KeyRange::prefix(REGISTRATIONS), ..RangeRequest::default() };
         let snapshot = self.core.read().snapshot();
         let lookup = snapshot.lookup(&request).map_err(|rejection| rejection_to_status(&rejection))?;
-        let found = self.load(lookup, &Deadline::SERVER).await?;
+        let found = self.load(&Caller::default(), lookup, &Deadline::SERVER).await?;
         let registrations = found.contents().filter_map(|content| serde_json::from_slice(content.value).ok());
         Ok(registrations.flat_map(|registration: Registration| registration.accounts).collect())
     }

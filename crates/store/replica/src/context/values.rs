@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use consensus::{BoxFuture, Workers, blocking};
-use etcd_api::status::{TOO_MANY_REQUESTS, rejection_to_status};
+use etcd_api::status::rejection_to_status;
+use fair_queue::Flow;
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use kv_types::limits::RequestLimits;
 use kv_types::{Command, Op, Txn};
@@ -14,6 +15,7 @@ use tonic::Status;
 use super::Context;
 use crate::auth::caller::Caller;
 use crate::rpc::deadline::Deadline;
+use crate::rpc::response_budget::{BudgetPermit, LARGE_RESPONSE_BYTES};
 
 /// Approximate size of the part of a large range that is in memory at a time.
 const PART_BYTES: u64 = 512 << 10;
@@ -87,28 +89,46 @@ impl Context {
         ))
     }
 
-    /// Counts the failure of a read if the response budget has rejected it. The state must not be locked.
-    pub(crate) fn count_if_rejected(&self, caller: &Caller, failure: &Status) {
-        if failure.message() == TOO_MANY_REQUESTS {
-            self.overload.rejected(Work::Read, self.caller_name(caller));
+    /// Waits for a response's share of the response budget, if it is large. The state must not be locked.
+    pub(crate) async fn reserve_response(
+        &self,
+        caller: &Caller,
+        bytes: usize,
+        deadline: &Deadline,
+    ) -> Result<Option<BudgetPermit>, Status> {
+        if bytes < LARGE_RESPONSE_BYTES {
+            return Ok(None);
         }
+        let name = self.caller_name(caller);
+        let permit = Box::pin(self.response_budget.take(Flow::of(&name), bytes as u64, deadline)).await;
+        permit.inspect_err(|_| self.overload.rejected(Work::Read, &name)).map(Some)
     }
 
     /// Loads all values of a range.
-    pub(crate) async fn load(&self, lookup: Lookup, deadline: &Deadline) -> Result<Found, Status> {
+    pub(crate) async fn load(
+        &self,
+        caller: &Caller,
+        lookup: Lookup,
+        deadline: &Deadline,
+    ) -> Result<Found, Status> {
         match lookup.in_memory() {
             Ok(found) => Ok(found),
-            Err(lookup) => Ok(self.load_all(vec![lookup], deadline).await?.remove(0)),
+            Err(lookup) => Ok(self.load_all(caller, vec![lookup], deadline).await?.remove(0)),
         }
     }
 
     /// Loads the values of several ranges, once they fit into the response budget.
-    async fn load_all(&self, lookups: Vec<Lookup>, deadline: &Deadline) -> Result<Vec<Found>, Status> {
+    async fn load_all(
+        &self,
+        caller: &Caller,
+        lookups: Vec<Lookup>,
+        deadline: &Deadline,
+    ) -> Result<Vec<Found>, Status> {
         let bytes = lookups.iter().map(Lookup::stored_bytes).sum();
         if bytes > MAX_LOAD_BYTES {
             return Err(load_error(&LoadError::TooLarge(bytes)));
         }
-        let permit = self.response_budget.take(bytes as usize, deadline).await?;
+        let permit = self.reserve_response(caller, bytes as usize, deadline).await?;
         // The read continues after a timeout, so it holds the permit itself.
         let load = move || {
             let _permit = permit;
@@ -132,6 +152,7 @@ impl Context {
     /// Runs a read-only transaction, and loads the values that it compares and returns.
     pub(crate) async fn txn_from_disk(
         &self,
+        caller: &Caller,
         snapshot: Snapshot,
         txn: Txn,
         deadline: &Deadline,
@@ -144,7 +165,7 @@ impl Context {
         };
         let evaluated = read_disk(&*self.workers, deadline, evaluate).await?;
         let (succeeded, lookups) = evaluated.map_err(|error| rejection_to_status(&error))?;
-        Ok((succeeded, self.load_all(lookups, deadline).await?))
+        Ok((succeeded, self.load_all(caller, lookups, deadline).await?))
     }
 }
 

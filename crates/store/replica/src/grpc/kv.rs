@@ -140,15 +140,18 @@ impl KvService {
         let context = &self.0;
         let proposed = self.admit(&request).map(|(caller, deadline)| {
             let command = Command::DeleteRange(delete_request_from_wire(request.into_inner()));
-            (context.propose_for(caller, command, deadline), deadline)
+            (context.propose_for(caller.clone(), command, deadline), caller, deadline)
         });
         let call = context.begin(Rpc::DeleteRange);
         let response = async {
-            let (proposed, deadline) = proposed?;
+            let (proposed, caller, deadline) = proposed?;
             let (revision, applied) = proposed.await?;
             let Applied::DeleteRange(reply) = applied else { return Err(unexpected_response()) };
             let (keys, header) = (reply.prev_kvs.len(), context.header(revision));
-            self.after_write(keys, &deadline, move || chunked::delete_response(reply, header, chunking)).await
+            self.after_write(&caller, keys, &deadline, move || {
+                chunked::delete_response(reply, header, chunking)
+            })
+            .await
         }
         .await;
         call.ended(response)
@@ -168,14 +171,14 @@ impl KvService {
         let response = async {
             let (caller, deadline, txn) = admitted?;
             if txn.is_read_only() {
-                let count = |status: &Status| context.count_if_rejected(&caller, status);
-                let response = self.read_txn(&caller, txn, &deadline, chunking).await.inspect_err(count)?;
-                return self.charge(response, &deadline).await.inspect_err(count);
+                let response = self.read_txn(&caller, txn, &deadline, chunking).await?;
+                return self.charge(&caller, response, &deadline).await;
             }
-            let (revision, applied) = context.propose_for(caller, Command::Txn(txn), deadline).await?;
+            let (revision, applied) =
+                context.propose_for(caller.clone(), Command::Txn(txn), deadline).await?;
             let Applied::Txn(reply) = applied else { return Err(unexpected_response()) };
             let (keys, header) = (chunked::txn_keys(&reply), context.header(revision));
-            self.after_write(keys, &deadline, move || {
+            self.after_write(&caller, keys, &deadline, move || {
                 chunked::txn_response(reply, revision, header, chunking)
             })
             .await
@@ -188,17 +191,23 @@ impl KvService {
     /// requests" would tell the client that it is safe to retry.
     async fn after_write<M: Send + 'static>(
         &self,
+        caller: &Caller,
         keys: usize,
         deadline: &Deadline,
         build: impl FnOnce() -> Encoded<M> + Send + 'static,
     ) -> Reply<Encoded<M>> {
         let response = self.visit(keys, build).await.map_err(|_| outcome_unknown())?;
-        self.charge(response, deadline).await.map_err(|_| outcome_unknown())
+        self.charge(caller, response, deadline).await.map_err(|_| outcome_unknown())
     }
 
     /// Waits for the response's share of the response budget.
-    async fn charge<M>(&self, response: Encoded<M>, deadline: &Deadline) -> Reply<Encoded<M>> {
-        let permit = self.0.response_budget.take(response.charged_bytes(), deadline).await?;
+    async fn charge<M>(
+        &self,
+        caller: &Caller,
+        response: Encoded<M>,
+        deadline: &Deadline,
+    ) -> Reply<Encoded<M>> {
+        let permit = self.0.reserve_response(caller, response.charged_bytes(), deadline).await?;
         Ok(with_permit(response, permit))
     }
 
@@ -256,15 +265,12 @@ impl KvService {
         } else {
             Box::pin(self.read_many(&caller, request)).await?
         };
-        let count = |status: &Status| self.0.count_if_rejected(&caller, status);
         let response = match response {
             Ok(response) => response,
-            Err(stored) => {
-                Box::pin(stored.response(&self.0, chunking, &deadline)).await.inspect_err(count)?
-            }
+            Err(stored) => Box::pin(stored.response(&self.0, &caller, chunking, &deadline)).await?,
         };
         // A request that waits for the budget holds no copy of the values that are in memory.
-        let permit = self.0.response_budget.take(response.bytes(), &deadline).await.inspect_err(count)?;
+        let permit = self.0.reserve_response(&caller, response.charged_bytes(), &deadline).await?;
         Ok(with_permit(response, permit))
     }
 
@@ -333,7 +339,7 @@ impl KvService {
         match self.visit(keys, read).await?? {
             Ok(response) => Ok(response),
             Err((snapshot, txn)) => {
-                let found = Box::pin(self.0.txn_from_disk(snapshot, txn, deadline)).await?;
+                let found = Box::pin(self.0.txn_from_disk(caller, snapshot, txn, deadline)).await?;
                 self.visit(keys, move || respond(found)).await
             }
         }

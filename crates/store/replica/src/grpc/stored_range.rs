@@ -8,6 +8,7 @@ use tonic::Status;
 
 use super::fast_path::chunked::Chunking;
 use super::fast_path::range::{LazyRangeResponse, encoded_key_len};
+use crate::auth::caller::Caller;
 use crate::context::Context;
 use crate::rpc::deadline::Deadline;
 use crate::rpc::response_budget::LARGE_RESPONSE_BYTES;
@@ -18,6 +19,8 @@ pub(super) struct StoredRange {
     lookup: Lookup,
     /// The encoded size of the keys, unless the values decide which keys are returned.
     keys_len: Option<usize>,
+    /// The size of the values that are on disk.
+    stored_bytes: usize,
 }
 
 impl StoredRange {
@@ -28,21 +31,34 @@ impl StoredRange {
     ) -> Result<LazyRangeResponse, Box<Self>> {
         match lookup.in_memory() {
             Ok(found) => Ok(LazyRangeResponse::new(header, found)),
-            Err(lookup) => Err(Box::new(Self { header, keys_len: lookup.measure(encoded_key_len), lookup })),
+            Err(lookup) => {
+                let (keys_len, stored_bytes) =
+                    (lookup.measure(encoded_key_len), lookup.stored_bytes() as usize);
+                Err(Box::new(Self { header, lookup, keys_len, stored_bytes }))
+            }
         }
     }
 
     pub(super) async fn response(
         self,
         context: &Context,
+        caller: &Caller,
         chunking: Chunking,
         deadline: &Deadline,
     ) -> Result<LazyRangeResponse, Status> {
         match self.keys_len.filter(|len| chunking == Chunking::IfLarge && *len >= LARGE_RESPONSE_BYTES) {
             Some(len) => {
-                LazyRangeResponse::in_parts(self.header, len, context.load_in_parts(self.lookup)).await
+                LazyRangeResponse::in_parts(
+                    self.header,
+                    len,
+                    self.stored_bytes,
+                    context.load_in_parts(self.lookup),
+                )
+                .await
             }
-            None => Ok(LazyRangeResponse::new(self.header, context.load(self.lookup, deadline).await?)),
+            None => {
+                Ok(LazyRangeResponse::new(self.header, context.load(caller, self.lookup, deadline).await?))
+            }
         }
     }
 

@@ -72,8 +72,7 @@ pub(super) async fn read(
     };
     let revision = snapshot.revision();
     drop(snapshot);
-    let count = |status: &Status| context.count_if_rejected(&caller, status);
-    let found = match context.load(lookup, &Deadline::SERVER).await.inspect_err(count) {
+    let found = match context.load(&caller, lookup, &Deadline::SERVER).await {
         Ok(found) => found,
         Err(status) if status.code() == Code::ResourceExhausted => {
             return problem(StatusCode::TOO_MANY_REQUESTS, status.message());
@@ -81,7 +80,7 @@ pub(super) async fn read(
         Err(status) => return problem(StatusCode::SERVICE_UNAVAILABLE, status.message()),
     };
     let bytes = found.contents().map(|content| content.key.len() + content.value.len()).sum();
-    let permit = match context.response_budget.take(bytes, &Deadline::SERVER).await.inspect_err(count) {
+    let permit = match context.reserve_response(&caller, bytes, &Deadline::SERVER).await {
         Ok(permit) => permit,
         Err(status) => return problem(StatusCode::TOO_MANY_REQUESTS, status.message()),
     };

@@ -64,7 +64,10 @@ impl LocalStore {
     pub async fn range(&self, request: &RangeRequest) -> Result<(Revision, RangeReply), Status> {
         let snapshot = self.snapshot(request.serializable).await?;
         let lookup = snapshot.lookup(request).map_err(|rejection| rejection_to_status(&rejection))?;
-        Ok((snapshot.revision(), self.context.load(lookup, &Deadline::SERVER).await?.reply()))
+        Ok((
+            snapshot.revision(),
+            self.context.load(&Caller::default(), lookup, &Deadline::SERVER).await?.reply(),
+        ))
     }
 
     /// Runs a read-only transaction, linearizably unless all of its ranges are `serializable`.
@@ -76,7 +79,11 @@ impl LocalStore {
         let revision = snapshot.revision();
         let (succeeded, found) = match txn_in_memory(&snapshot, txn, &self.context.limits)? {
             Some(found) => found,
-            None => self.context.txn_from_disk(snapshot, txn.clone(), &Deadline::SERVER).await?,
+            None => {
+                self.context
+                    .txn_from_disk(&Caller::default(), snapshot, txn.clone(), &Deadline::SERVER)
+                    .await?
+            }
         };
         let replies = found.into_iter().map(|found| OpReply::Range(found.reply())).collect();
         Ok((revision, TxnReply { succeeded, replies }))

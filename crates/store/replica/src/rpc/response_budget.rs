@@ -4,17 +4,25 @@
 //! share of one budget until its last byte is sent. A request that gets no share before its deadline fails with "too
 //! many requests". Streams are encoded on demand and need no share.
 //!
+//! A share is held for as long as its client likes, so no order of the waiters would be fair. Instead a caller may hold only
+//! a multiple of what stays free, which leaves a part of the budget to the next caller. A very large response that does not
+//! fit is sent outside the budget, one at a time.
+//!
 //! Large responses are encoded in chunks as the client reads them, the first chunk on a blocking thread.
 
+use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 
 use axum::body::Bytes;
 use consensus::{Workers, blocking};
 use etcd_api::status::TOO_MANY_REQUESTS;
+use fair_queue::{Flow, Gate, Wait};
 use futures_util::FutureExt as _;
 use http_body_util::BodyExt as _;
 use hyper::body::Frame;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tonic::body::Body;
 use tonic::{Response, Status};
 
@@ -22,50 +30,97 @@ use super::deadline::Deadline;
 
 /// The size from which a response counts as large. Smaller ones are bounded only by the number of requests in flight.
 pub(crate) const LARGE_RESPONSE_BYTES: usize = 1 << 20;
-/// Bytes that one semaphore permit stands for.
-const UNIT_BYTES: usize = 1 << 10;
+/// A caller may hold this many times the bytes that stay free. One caller gets 3/4 of the budget, and the next one 3/4 of the rest.
+const HELD_PER_FREE: u64 = 3;
+/// A response above 1/N of the budget may be sent outside it. Smaller ones fit beside a caller who holds all it may.
+const OUTSIDE_DIVISOR: u64 = 16;
 
 /// The memory budget that all large responses of a replica share.
 pub(crate) struct ResponseBudget {
-    units: u32,
-    free: Arc<Semaphore>,
+    pool: Arc<Pool>,
+    outside: Gate,
     workers: Arc<dyn Workers>,
+}
+
+struct Pool {
+    bytes: u64,
+    /// The bytes that each caller holds.
+    held: Mutex<BTreeMap<Flow, u64>>,
+    released: Notify,
+}
+
+struct Share {
+    pool: Arc<Pool>,
+    caller: Flow,
+    bytes: u64,
 }
 
 /// A response's share of the budget. It is released when the response is dropped.
 #[derive(Clone)]
 pub(crate) struct BudgetPermit {
     /// Held only to be released on drop.
-    _units: Arc<OwnedSemaphorePermit>,
+    _share: Arc<dyn Send + Sync>,
     workers: Arc<dyn Workers>,
+}
+
+impl Pool {
+    fn try_take(self: &Arc<Self>, caller: Flow, bytes: u64) -> Option<Share> {
+        let mut held = self.held.lock();
+        let free = self.bytes.checked_sub(held.values().sum::<u64>() + bytes)?;
+        let own = held.get(&caller).unwrap_or(&0) + bytes;
+        if own > free.saturating_mul(HELD_PER_FREE) {
+            return None;
+        }
+        held.insert(caller, own);
+        Some(Share { pool: self.clone(), caller, bytes })
+    }
+
+    async fn take(self: &Arc<Self>, caller: Flow, bytes: u64) -> Share {
+        loop {
+            let mut released = pin!(self.released.notified());
+            released.as_mut().enable();
+            if let Some(share) = self.try_take(caller, bytes) {
+                return share;
+            }
+            released.await;
+        }
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        let mut held = self.pool.held.lock();
+        if let Some(own) = held.remove(&self.caller).filter(|own| *own > self.bytes) {
+            held.insert(self.caller, own - self.bytes);
+        }
+        drop(held);
+        self.pool.released.notify_waiters();
+    }
 }
 
 impl ResponseBudget {
     pub(crate) fn new(bytes: u64, workers: Arc<dyn Workers>) -> Self {
-        let units = u32::try_from(bytes / UNIT_BYTES as u64).unwrap_or(u32::MAX).max(1);
-        let permits = units.min(u32::try_from(Semaphore::MAX_PERMITS).unwrap_or(u32::MAX));
-        Self { units: permits, free: Arc::new(Semaphore::new(permits as usize)), workers }
+        let pool = Arc::new(Pool { bytes, held: Mutex::default(), released: Notify::new() });
+        Self { pool, outside: Gate::new(1, 0), workers }
     }
 
-    /// Waits for `bytes` of the budget. A response that exceeds the whole budget takes all of it.
+    /// Waits until a large response of `bytes` may be sent to `caller`.
     pub(crate) async fn take(
         &self,
-        bytes: usize,
+        caller: Flow,
+        bytes: u64,
         deadline: &Deadline,
-    ) -> Result<Option<BudgetPermit>, Status> {
-        if bytes < LARGE_RESPONSE_BYTES {
-            return Ok(None);
-        }
-        let units = u32::try_from(bytes / UNIT_BYTES).unwrap_or(u32::MAX).min(self.units);
+    ) -> Result<BudgetPermit, Status> {
         // Give up before the client's deadline, so that it receives the error.
         let timeout = deadline.timeout.mul_f32(0.9);
-        let permit = tokio::time::timeout(timeout, self.free.clone().acquire_many_owned(units));
-        match Box::pin(permit).await {
-            Ok(Ok(units)) => {
-                Ok(Some(BudgetPermit { _units: Arc::new(units), workers: self.workers.clone() }))
-            }
-            _ => Err(Status::resource_exhausted(TOO_MANY_REQUESTS)),
-        }
+        let may_go_outside = bytes > self.pool.bytes / OUTSIDE_DIVISOR;
+        let share: Arc<dyn Send + Sync> = tokio::select! {
+            biased;
+            share = self.pool.take(caller, bytes) => Arc::new(share),
+            Ok(permit) = self.outside.acquire(caller, Wait::at_most(timeout)), if may_go_outside => Arc::new(permit),
+            () = tokio::time::sleep(timeout) => return Err(Status::resource_exhausted(TOO_MANY_REQUESTS)),
+        };
+        Ok(BudgetPermit { _share: share, workers: self.workers.clone() })
     }
 }
 
@@ -113,20 +168,38 @@ mod tests {
 
     use super::*;
 
+    const MIB: u64 = 1 << 20;
+    const DEADLINE: Deadline = Deadline { timeout: Duration::from_secs(1), is_from_client: true };
+
     #[tokio::test(start_paused = true)]
     async fn who_finds_no_room_in_time_is_told_so() {
-        let budget = ResponseBudget::new(4 << 20, Arc::new(Threads));
-        let deadline = Deadline { timeout: Duration::from_secs(1), is_from_client: true };
-        let first = budget.take(3 << 20, &deadline).await.unwrap();
-        assert!(budget.take(1000, &deadline).await.unwrap().is_none(), "a short one needs none");
-        let rejected = budget.take(2 << 20, &deadline).await.err().unwrap();
+        let budget = ResponseBudget::new(4 * MIB, Arc::new(Threads));
+        let take = |bytes| budget.take(Flow::of("caller"), bytes, &DEADLINE);
+        let (first, _outside) = (take(3 * MIB).await.unwrap(), take(3 * MIB).await.unwrap());
+        let rejected = take(2 * MIB).await.err().unwrap();
         assert_eq!((rejected.code(), rejected.message()), (Code::ResourceExhausted, TOO_MANY_REQUESTS));
         let copy = first.clone();
         drop(first);
-        assert!(budget.take(2 << 20, &deadline).await.is_err(), "the answer is still under way");
-        drop(copy);
-        let all = budget.take(1 << 30, &deadline).await.unwrap();
-        assert!(all.is_some() && budget.take(1 << 20, &deadline).await.is_err());
+        assert!(take(2 * MIB).await.is_err(), "the response is still in flight");
+        let (waited, ()) = tokio::join!(biased; take(2 * MIB), async { drop(copy) });
+        assert!(waited.is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_readers_leave_a_part_of_the_budget_to_the_next_caller() {
+        let budget = ResponseBudget::new(256 * MIB, Arc::new(Threads));
+        let take = |caller: u8, bytes| budget.take(Flow::of(caller), bytes, &DEADLINE);
+        let mut unread = vec![take(0, 1000 * MIB).await.unwrap()];
+        assert!(take(1, 1000 * MIB).await.is_err(), "only one response is outside the budget");
+        let mut counts = Vec::new();
+        for caller in 0..3 {
+            let before = unread.len();
+            while let Ok(permit) = take(caller, MIB).await {
+                unread.push(permit);
+            }
+            counts.push(unread.len() - before);
+        }
+        assert_eq!(counts, [192, 48, 12]);
     }
 
     /// A body that notes which thread asked it for its content.
@@ -150,14 +223,15 @@ mod tests {
     #[tokio::test]
     async fn a_long_answer_is_made_off_the_thread_that_serves() {
         let budget = ResponseBudget::new(4 << 20, Arc::new(Threads));
-        let deadline = Deadline { timeout: Duration::from_secs(1), is_from_client: true };
         for bytes in [1000, 1 << 20] {
             let (asked, by) = tokio::sync::oneshot::channel();
             let mut response = http::Response::new(Body::new(Asked(Some(asked))));
-            if let Some(permit) = budget.take(bytes, &deadline).await.unwrap() {
-                response.extensions_mut().insert(permit);
-            }
             let is_long = bytes >= LARGE_RESPONSE_BYTES;
+            if is_long {
+                response
+                    .extensions_mut()
+                    .insert(budget.take(Flow::of(()), bytes as u64, &DEADLINE).await.unwrap());
+            }
             let (rest, first) = match permit_of(&response) {
                 Some(permit) => first_frame(response, permit).await,
                 None => (response, None),

@@ -17,6 +17,7 @@ use tonic::Status;
 use super::unary::Chunks;
 use crate::context::values::Parts;
 use crate::rpc::framing::begin_message;
+use crate::rpc::response_budget::LARGE_RESPONSE_BYTES;
 
 /// Maximum size of a chunk, unless a single key is larger. Encoding one takes tens of microseconds.
 pub(super) const CHUNK_BYTES: usize = 32 * 1024;
@@ -39,6 +40,8 @@ pub(in crate::grpc) struct LazyRangeResponse {
     /// The keys after those, whose values are still on disk.
     later: Option<Parts>,
     bytes: usize,
+    /// The size of the values that are read from disk one part at a time.
+    stored_bytes: usize,
     has_begun: bool,
 }
 
@@ -46,23 +49,29 @@ impl LazyRangeResponse {
     /// Computes the encoded size, which visits every key.
     pub(in crate::grpc) fn new(header: Option<ResponseHeader>, found: Found) -> Self {
         let bytes = keys_len(&found) + RangeResponse { header, ..trailing_fields(&found) }.encoded_len();
-        Self { header, found, later: None, bytes, has_begun: false }
+        Self { header, found, later: None, bytes, stored_bytes: 0, has_begun: false }
     }
 
     /// Waits for the first of `parts`, whose keys together take `keys_len` bytes. The response can only be sent in chunks.
     pub(in crate::grpc) async fn in_parts(
         header: Option<ResponseHeader>,
         keys_len: usize,
+        stored_bytes: usize,
         mut parts: Parts,
     ) -> Result<Self, Status> {
         let (found, is_last) = parts.try_next().await?.ok_or_else(ended_early)?;
         let bytes = keys_len + RangeResponse { header, ..trailing_fields(&found) }.encoded_len();
-        Ok(Self { header, found, later: (!is_last).then_some(parts), bytes, has_begun: false })
+        Ok(Self { header, found, later: (!is_last).then_some(parts), bytes, stored_bytes, has_begun: false })
     }
 
     /// Returns the encoded size of the whole message.
     pub(in crate::grpc) fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// Bytes to charge to the response budget. Of the values on disk, only a part is in memory at a time.
+    pub(in crate::grpc) fn charged_bytes(&self) -> usize {
+        self.bytes - self.stored_bytes.saturating_sub(LARGE_RESPONSE_BYTES).min(self.bytes)
     }
 
     /// Returns the number of keys that are not sent yet.
