@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import builtins
 import uuid
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -12,7 +12,7 @@ from typing import Literal
 
 from . import _files
 from ._io import Blocking, blocking
-from ._session import Deadline, Session
+from ._session import Deadline, Session, pauses
 from .errors import ConflictError, MetastoreError, NotFoundError, UnavailableError
 from .models._base import parse
 from .models.packages import Checked, Missing, MissingFile, Package, PackageList, UploadedJar
@@ -22,7 +22,7 @@ from .settings import StrPath
 _CHUNK_BYTES = 8 << 20
 # The server's limits for a batch of small files. Each file also takes four bytes for its size.
 _BATCH_BYTES, _BATCH_FILES = 1 << 20, 256
-_FIRST_POLL, _MAX_POLL = 0.01, 0.2
+_MAX_POLL = 0.2
 
 
 class AsyncPackages:
@@ -48,7 +48,7 @@ class AsyncPackages:
         content = await self._session.io.offload(partial(_files.scan, Path(source)))
         targets = nodes if isinstance(nodes, str) else ",".join(nodes)
         query = {"nodes": targets, "timeout_ms": round(timeout * 1000), "request": uuid.uuid4().hex}
-        deadline, op, delays = Deadline(timeout), None, _poll_delays()
+        deadline, op, delays = Deadline(timeout), None, pauses(_MAX_POLL)
         try:
             # With the same request id, the list also polls the create, and resumes it if its coordinator is lost.
             while True:
@@ -98,7 +98,7 @@ class AsyncPackages:
         op = (await self.get(name, version)).op
         query = {"mode": "force" if force else "safe", "op": op}
         await self._session.request("DELETE", "/icp/{name}/{version}", name, version, query=query)
-        deadline, delays = Deadline(timeout), _poll_delays()
+        deadline, delays = Deadline(timeout), pauses(_MAX_POLL)
         with suppress(NotFoundError):
             while wait and (package := await self.get(name, version)).op == op:
                 deadline.check(f"package {name}:{version} is still {package.status}")
@@ -155,13 +155,6 @@ class AsyncPackages:
         with suppress(MetastoreError):
             query = {"mode": "abort", "op": op}
             await self._session.request("DELETE", "/icp/{name}/{version}", name, version, query=query, retry=False)
-
-
-def _poll_delays() -> Iterator[float]:
-    delay = _FIRST_POLL
-    while True:
-        yield delay
-        delay = min(2 * delay, _MAX_POLL)
 
 
 def _batches(files: Sequence[MissingFile]) -> list[list[MissingFile]]:
