@@ -24,6 +24,8 @@ pub struct Pool {
     pub(crate) registered: Slot<Vec<String>, (Instant, Vec<Node>)>,
     /// The connections to dispatchers, by their URLs and whether requests have a token.
     pub(crate) rest: Slot<(Vec<String>, bool), Connections>,
+    /// Set for the URL of a dispatcher that has failed a list which the store can also serve.
+    pub(crate) failed_list: Slot<Vec<String>, ()>,
 }
 
 /// What all requests to one list of dispatchers share.

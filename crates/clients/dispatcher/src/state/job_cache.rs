@@ -22,8 +22,15 @@ pub(crate) struct JobSnapshot {
     waiting_by_user: HashMap<String, u64>,
     /// The jobs that are placed on a node.
     placed: BTreeSet<JobId>,
-    /// The index of lists. It follows the views that lists pass, so it costs nothing while there are none.
-    index: parking_lot::Mutex<LiveIndex>,
+    index: parking_lot::Mutex<ListIndex>,
+}
+
+/// The index of lists. It follows the views that lists pass, so it costs no CPU time while there are none.
+#[derive(Default)]
+struct ListIndex {
+    live: LiveIndex,
+    /// The number of waiting jobs at its last update.
+    waiting: usize,
 }
 
 /// Parsed jobs by their ids.
@@ -55,6 +62,11 @@ impl JobSnapshot {
             }
         }
         self.view = view;
+        // The index would hold the records of a drained queue until the next list, and is now cheaper to build than to update.
+        let index = self.index.get_mut();
+        if index.waiting > 2 * self.waiting.len() {
+            *index = ListIndex::default();
+        }
     }
 
     /// Returns the number of a user's runs that have not started.
@@ -72,7 +84,9 @@ impl JobSnapshot {
 
     /// Indexes a view of the watch cache for lists. This snapshot's own view may lack the runs.
     pub(crate) fn indexed(&self, view: &View) -> IndexedWork {
-        self.index.lock().at(view, &self.jobs)
+        let mut index = self.index.lock();
+        index.waiting = self.waiting.len();
+        index.live.at(view, &self.jobs)
     }
 
     /// Counts the capacity and the load of every live node.

@@ -10,14 +10,14 @@ use records::audience::Audience;
 use records::keys::JarKey;
 use records::kinds::Process;
 use records::listing::{Page, Query, page_with_live};
-use records::live::LiveWork;
+use records::live::{LiveWork, load_hosted};
 use records::packages::needed_copies_by_node;
 use records::{Scope, View};
 use server_runtime::{Metrics, Readiness, Shutdown};
 use tokio::sync::OwnedRwLockReadGuard;
 
 use super::ended_jobs::CountEndedJobs;
-use super::job_cache::JobSnapshot;
+use super::job_cache::{JobCache, JobSnapshot};
 use super::reader::StoreReader;
 use super::{AppState, Freshness};
 use crate::error::ApiError;
@@ -50,6 +50,17 @@ impl AppState {
             None => LiveWork::jobs().read(&StoreReader::new(self, freshness), &[]).await?.into(),
         };
         Ok(self.last_jobs.at(view).await)
+    }
+
+    /// Like [`Self::live_jobs`], for the load of the nodes. Without the watch cache, it omits the jobs that wait for a node.
+    pub(crate) async fn hosted_jobs(
+        &self,
+        freshness: Freshness,
+    ) -> Result<OwnedRwLockReadGuard<JobSnapshot>, ApiError> {
+        Ok(match self.cached(freshness).await? {
+            Some(view) => self.last_jobs.at(view).await,
+            None => JobCache::default().at(load_hosted(&StoreReader::new(self, freshness)).await?).await,
+        })
     }
 
     /// Returns the nodes, the packages and the JARs: from the watch cache, unless that lags.

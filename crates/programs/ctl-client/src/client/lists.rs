@@ -1,12 +1,13 @@
 //! Reads a list of runs or jobs page by page.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use records::{
     View,
     listing::{Filter, MAX_ROWS, Order, Position, Query, Row},
     live::estimate_active_jobs,
 };
+use reqwest::Method;
 
 use super::{
     Client, Dispatchers,
@@ -16,6 +17,8 @@ use crate::exit::Failure;
 
 /// Above this number of active jobs, connecting to a dispatcher costs less than reading them from the store.
 const LONG_QUEUE: u64 = 200;
+/// How long a dispatcher that hangs, or is behind a firewall, delays a list that the store can also serve.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The rows of a list in their printed form.
 pub struct Found<T> {
@@ -65,7 +68,14 @@ impl Client<'_> {
             Ok((found, warnings))
         };
         let listed = match self.dispatcher_for_long_queue(query).await? {
-            Some(dispatcher) => read(&Source { client: self, via: Via::Rest(dispatcher) }).await.ok(),
+            Some(dispatcher) => {
+                let urls = dispatcher.urls().to_vec();
+                let listed = async {
+                    dispatcher.simple(Method::GET, "/whoami", PROBE_TIMEOUT.min(self.timeout())).await?;
+                    read(&Source { client: self, via: Via::Rest(dispatcher) }).await
+                };
+                listed.await.inspect_err(|_| self.globals.pool.failed_list.set(urls, ())).ok()
+            }
             None => None,
         };
         let (found, warnings) = match listed {
@@ -95,6 +105,7 @@ impl Client<'_> {
         if self.read(estimate).await? <= LONG_QUEUE {
             return Ok(None);
         }
-        Ok(self.dispatchers().await.ok().and_then(|all| all.one_try()))
+        let first = self.dispatchers().await.ok().and_then(|all| all.one_try());
+        Ok(first.filter(|first| globals.pool.failed_list.get(&first.urls().to_vec()).is_none()))
     }
 }

@@ -1,6 +1,6 @@
 //! Reads records at one revision, from a replica or through a dispatcher.
 
-use std::{collections::BTreeSet, sync::Mutex};
+use std::{collections::BTreeSet, sync::Mutex, time::Instant};
 
 use etcd_api::convert::{txn_reply_from_wire, txn_to_wire};
 use kv_client::{Revisioned, Snapshot};
@@ -110,15 +110,23 @@ impl<'a> Client<'a> {
             }
         }
         let mut endpoints: Vec<&String> = globals.endpoints.iter().collect();
-        if let Some(store) = Store::kept(globals) {
-            if let Ok(found) = read(&Source { client, via: Via::Replica(store.clone()) }).await {
-                return Ok(found);
-            }
-            // The connection may have broken, or its login expired. The replica may also hang, so it is tried last.
-            globals.pool.replica.clear();
-            endpoints.sort_by_key(|endpoint| without_scheme(endpoint) == without_scheme(&store.endpoint));
-        }
         let mut last: Option<Failure> = None;
+        if let Some(store) = Store::kept(globals) {
+            let started = Instant::now();
+            let failure = match read(&Source { client, via: Via::Replica(store.clone()) }).await {
+                // The connection may have broken, or its login expired.
+                Err(failure) if failure.is_server_specific() || globals.user.is_some() => failure,
+                found => return found.map_err(|failure| of_dispatchers.unwrap_or(failure)),
+            };
+            globals.pool.replica.clear();
+            let is_kept = |endpoint: &&String| without_scheme(endpoint) == without_scheme(&store.endpoint);
+            endpoints.sort_by_key(is_kept);
+            // A replica that hangs must not cost a second timeout.
+            if started.elapsed() >= client.timeout() {
+                endpoints.retain(|endpoint| !is_kept(endpoint));
+                last = Some(failure);
+            }
+        }
         for endpoint in endpoints {
             let found = match Store::connect_to(endpoint, globals).await {
                 Ok(store) => {

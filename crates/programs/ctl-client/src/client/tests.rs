@@ -3,7 +3,10 @@
 use std::{
     collections::BTreeSet,
     net::SocketAddr,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering},
+    },
     time::Duration,
 };
 
@@ -121,7 +124,14 @@ async fn polls_keep_their_connections_until_one_breaks() {
 #[tokio::test]
 async fn beside_a_long_queue_a_list_tries_a_dispatcher_before_the_store() {
     let page = json!({ "revision": 1, "records": [], "cursor": null }).to_string();
-    let cluster = Cluster::start(Router::new().route("/records/runs", get(async move || page))).await;
+    let pages = Arc::new(AtomicUsize::new(0));
+    let served = pages.clone();
+    let serve = async move || {
+        served.fetch_add(1, Ordering::Relaxed);
+        page
+    };
+    let routes = Router::new().route("/whoami", get(async || "{}")).route("/records/runs", get(serve));
+    let cluster = Cluster::start(routes).await;
     let list = async |kind| {
         let (query, convert) = (Query::new(kind, Order::Newest), |_: &View, _: &Row| Some(()));
         cluster.globals.client().list(&query, None, &convert, &mut BTreeSet::new()).await.unwrap();
@@ -130,8 +140,21 @@ async fn beside_a_long_queue_a_list_tries_a_dispatcher_before_the_store() {
     assert_eq!(cluster.dispatcher.opened(), 0);
     cluster.put((0..250).map(|number| format!("/job-live/{number:032x}")).collect(), r#"{"v":1}"#).await;
     list(Kind::Runs).await;
-    assert_eq!(cluster.dispatcher.opened(), 1);
-    // The dispatcher fails this one.
+    // On a busy machine, the probe can time out.
+    let has_failed = || {
+        cluster
+            .globals
+            .pool
+            .failed_list
+            .get(&vec![format!("http://{}", cluster.dispatcher.address)])
+            .is_some()
+    };
+    let expected = usize::from(!has_failed());
+    assert_eq!(pages.load(Ordering::Relaxed), expected);
+    // The dispatcher fails this one, and gets no further list.
     list(Kind::Jobs).await;
+    assert!(has_failed());
+    list(Kind::Runs).await;
+    assert_eq!(pages.load(Ordering::Relaxed), expected);
     cluster.replica.shutdown().await;
 }

@@ -71,7 +71,7 @@ pub(crate) async fn task_managers(
     State(app): State<AppState>,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let known = app.live_jobs(freshness_of(&request)?).await?;
+    let known = app.hosted_jobs(freshness_of(&request)?).await?;
     let nodes = NodeFacts::all(&known)?.into_iter().filter(|node| node.node.runs_jobs());
     let nodes: Vec<Value> = nodes.map(|node| node.to_task_manager()).collect();
     Ok(respond::ok(&json!({ "taskmanagers": nodes })))
@@ -82,7 +82,7 @@ pub(crate) async fn task_managers(
     responses((status = 200, description = "The live processes", body = Nodes)))]
 pub(crate) async fn nodes(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let freshness = Stale::of(&request)?.freshness();
-    let known = app.live_jobs(freshness).await?;
+    let known = app.hosted_jobs(freshness).await?;
     let mut nodes: Vec<_> = NodeFacts::all(&known)?.into_iter().map(NodeFacts::into_row).collect();
     drop(known);
     if nodes.iter().any(|node| node.draining && !node.cordoned) {
