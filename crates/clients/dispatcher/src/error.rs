@@ -93,6 +93,13 @@ pub(crate) fn not_owner(rejection: Rejection) -> ApiError {
     }
 }
 
+/// Returns the 403 for an object of a private team that the user is not in.
+pub(crate) fn private_object(description: &str) -> RestError {
+    let text =
+        format!("{description} belongs to a private team: using it requires the role viewer in that team");
+    RestError::new(StatusCode::FORBIDDEN, text)
+}
+
 /// Converts the error of a read, or of a write that was certainly not applied.
 pub(crate) fn of_store(error: &KvError) -> RestError {
     match error {

@@ -95,6 +95,12 @@ impl AuditedRequest {
         self.log(|line| line.denied(&without_tokens(&format!("{}{detail}", denial.error))));
     }
 
+    /// Logs a 403 that depended on the request's body, or on what the handler has read.
+    pub(crate) fn denied_by_handler(&self, response: &Response) {
+        let error = response.extensions().get::<RestError>().cloned();
+        self.denied(&error.map_or_else(|| Denial::forbidden("no reason given".to_owned()), Denial::from));
+    }
+
     fn log(&self, write: impl FnOnce(Audit<'_>)) {
         let (method, resource) = (self.action.method(), self.action.resource());
         let line = Audit::new("rest", self.peer, &method, &resource);
@@ -113,17 +119,12 @@ impl PendingChange {
         Self(Some(request))
     }
 
-    /// Logs the outcome. A 403 from the handler is a denial that depended on the request's body.
+    /// Logs the outcome.
     pub(crate) fn finish(mut self, outcome: &Result<Response, Denial>) {
         let Some(request) = self.0.take() else { return };
         match outcome {
             Err(denial) => request.denied(denial),
-            Ok(response) if response.status() == StatusCode::FORBIDDEN => {
-                let error = response.extensions().get::<RestError>().cloned();
-                request.denied(
-                    &error.map_or_else(|| Denial::forbidden("no reason given".to_owned()), Denial::from),
-                );
-            }
+            Ok(response) if response.status() == StatusCode::FORBIDDEN => request.denied_by_handler(response),
             Ok(response) => {
                 let created = response.extensions().get::<Created>();
                 let object = created.map(|created| format!(": {}", created.0)).unwrap_or_default();

@@ -113,16 +113,18 @@ impl Caller {
     }
 }
 
-/// Removes the `Authorization` header, so that no handler can forward it, and returns its bearer token. Other schemes
-/// are ignored: they are meant for a proxy.
+/// Returns the bearer token of a request. Other schemes are ignored: they are meant for a proxy.
+pub(super) fn token_of(headers: &HeaderMap) -> Option<Result<Secret, Denial>> {
+    let mut presented = bearer_values(headers);
+    let (first, is_only) = (presented.next()?, presented.next().is_none());
+    Some(Secret::parse(first).filter(|_| is_only).ok_or_else(Denial::invalid_token))
+}
+
+/// Like [`token_of`], and removes the `Authorization` header, so that no handler can forward it.
 pub(super) fn take_token(headers: &mut HeaderMap) -> Option<Result<Secret, Denial>> {
-    let presented: Vec<_> = bearer_values(headers).map(Secret::parse).collect();
+    let token = token_of(headers);
     headers.remove(AUTHORIZATION);
-    match presented.as_slice() {
-        [] => None,
-        [Some(secret)] => Some(Ok(secret.clone())),
-        _ => Some(Err(Denial::invalid_token())),
-    }
+    token
 }
 
 /// Removes the `Authorization` header only if it has one of our tokens. Clients send them to a dispatcher without

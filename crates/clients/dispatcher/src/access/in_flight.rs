@@ -10,8 +10,10 @@ use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
 use axum::middleware::Next;
 use axum::response::Response;
+use flink_api::RestError;
 use futures_util::StreamExt as _;
 use futures_util::stream::unfold;
+use http::StatusCode;
 use parking_lot::Mutex;
 use records::keys::TokenKey;
 use records::ownership::Actor;
@@ -23,12 +25,12 @@ use super::caller::Caller;
 use super::denial::Denial;
 use super::policy::Access;
 use super::target::Target;
-use super::teams;
+use super::teams::{self, Visibility};
 use super::tokens::TokenCache;
 use crate::state::AppState;
 
 /// How often a request's rights are checked again. Together with the age of the caches it stays below one second.
-const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
+pub(crate) const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The credential on which a request in flight depends.
 pub(super) enum Bearer {
@@ -60,6 +62,7 @@ pub(super) struct InFlight {
     /// The caller's role and teams at the admission, with which the handler works.
     pub role: Option<UserRole>,
     pub actor: Actor,
+    pub visibility: Visibility,
     /// When the last check of the rights started.
     pub checked_at: Instant,
 }
@@ -71,7 +74,7 @@ impl InFlight {
         if started_at < self.checked_at + RECHECK_INTERVAL {
             return Ok(());
         }
-        let actor = Box::pin(teams::authorize(&self.app, &caller, &self.target)).await?;
+        let (actor, _) = Box::pin(teams::authorize(&self.app, &caller, &self.target)).await?;
         let has_lost_a_role = caller.user_role() < self.role
             || self.actor.teams().any(|(team, role)| !actor.has_team_role(team, role));
         // The handler of a change or a list has decided by all roles. A wait for changes returns no record.
@@ -96,6 +99,12 @@ impl InFlight {
         on_abort: impl FnOnce(Denial) + Send + 'static,
     ) -> Result<Response, Denial> {
         let response = self.while_valid(next.run(request)).await?;
+        if self.visibility == Visibility::Undecided && response.status() != StatusCode::NOT_FOUND {
+            let audience = self.actor.audience();
+            Box::pin(teams::check_visible(&self.app, &audience, &self.target))
+                .await
+                .map_err(RestError::from)?;
+        }
         let is_stream = response.body().size_hint().exact().is_none();
         Ok(if is_stream { response.map(|body| self.guard(body, on_abort)) } else { response })
     }

@@ -1,7 +1,7 @@
 //! Authenticates and authorizes REST requests when `security.enable` is set. docs/reference/rest.md has the rules.
 //!
 //! [`enforce`] runs after routing and before any handler. It identifies the caller, checks the route's role and the
-//! object's owner and team, and hands the handler an [`records::ownership::Actor`] for the checks inside transactions.
+//! object's owner and team, and hands the handler an [`Actor`] for the checks inside transactions.
 
 mod audit;
 mod caller;
@@ -27,10 +27,11 @@ use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use flink_api::RestError;
-use http::header::CACHE_CONTROL;
+use http::header::{CACHE_CONTROL, COOKIE};
 use http::request::Parts;
 use http::{HeaderValue, StatusCode};
 use records::keys::SessionKey;
+use records::ownership::Actor;
 use records::record::UserRole;
 use records::tokens::Secret;
 use server_runtime::Shutdown;
@@ -39,9 +40,10 @@ use tls_kit::Tls;
 use tokio::time::Instant;
 
 use self::audit::{AuditedRequest, PendingChange};
-use self::caller::{Caller, CallerKind, take_token};
+use self::caller::{Caller, CallerKind, take_token, token_of};
 use self::certificate_names::CertificateNames;
 use self::denial::Denial;
+pub(crate) use self::in_flight::RECHECK_INTERVAL;
 use self::in_flight::{Bearer, InFlight};
 use self::policy::{Access, Rule};
 use self::target::{Target, route_of};
@@ -193,7 +195,27 @@ impl Gate {
         let Some(in_flight) = in_flight else { return Ok(next.run(request).await) };
         let streaming = audit.clone();
         let outcome = in_flight.read(request, next, move |denial| streaming.denied(&denial)).await;
-        outcome.inspect_err(|denial| audit.denied(denial))
+        match &outcome {
+            Err(denial) => audit.denied(denial),
+            Ok(response) if response.status() == StatusCode::FORBIDDEN => audit.denied_by_handler(response),
+            Ok(_) => {}
+        }
+        outcome
+    }
+
+    /// Returns the actor of a plain query of a run's status, which has not been routed. For a request that is denied or has a
+    /// cookie it returns `None`, and records nothing.
+    pub(crate) async fn reader_of_status(&self, head: &Parts) -> Option<Actor> {
+        let caller = match token_of(&head.headers) {
+            Some(secret) => self.tokens.verify(&secret.ok()?).await.ok()?,
+            None if head.headers.contains_key(COOKIE) => return None,
+            None => {
+                let identity = head.extensions.get::<Peer>()?.identity.as_deref()?;
+                Caller::of_certificate(&identity.common_name, identity.role).into()
+            }
+        };
+        let (actor, _) = teams::authorize(&self.app, &caller, &Target::of_run_status(head)).await.ok()?;
+        Some(actor)
     }
 
     /// Logs who has logged in, or why a login was rejected.
@@ -242,7 +264,7 @@ impl Gate {
             return Err(bad_request(text).into());
         }
         let target = Target::of(head, rule).await;
-        let mut actor = teams::authorize(&self.app, &caller, &target).await?;
+        let (mut actor, visibility) = teams::authorize(&self.app, &caller, &target).await?;
         if let (Access::Owner(object), true) = (access, actor.is_restricted()) {
             Box::pin(owners::check(&self.app, &actor, object, head)).await.map_err(RestError::from)?;
         }
@@ -279,7 +301,7 @@ impl Gate {
             (None, None | Some(UserRole::Admin)) => return Ok(None),
             (None, Some(_)) => Bearer::Connection(caller),
         };
-        Ok(Some(InFlight { app: self.app.clone(), bearer, target, role, actor, checked_at }))
+        Ok(Some(InFlight { app: self.app.clone(), bearer, target, role, actor, visibility, checked_at }))
     }
 
     /// A token or a membership may have been withdrawn since the store was last read, so it allows only the status of

@@ -1,5 +1,7 @@
 //! Describes what a request asks for, so that its rights can be checked at its start and again while it is in flight.
 
+use std::borrow::Cow;
+
 use axum::extract::{FromRequestParts as _, MatchedPath, RawPathParams};
 use flink_api::query::Query;
 use flink_api::upload;
@@ -15,8 +17,10 @@ use super::policy::{self, Object, Rule};
 use crate::params::{job_id_in_path, path_parameter};
 use crate::state::Freshness;
 
+const RUN_STATUS: &str = "/run-async/{triggerid}";
+
 pub(super) struct Target {
-    route: Option<MatchedPath>,
+    route: Cow<'static, str>,
     parameters: Option<RawPathParams>,
     pub rule: Rule,
     pub action: Action,
@@ -34,16 +38,27 @@ impl Target {
     pub(crate) async fn of(head: &mut Parts, rule: Rule) -> Self {
         Self {
             parameters: parameters(head).await,
-            route: head.extensions.get().cloned(),
+            route: route_of(head).unwrap_or_default().to_owned().into(),
             rule,
             action: Action::of(head),
             creates: policy::creates(&head.method, route_of(head).unwrap_or_default()),
         }
     }
 
+    /// Describes a request for which [`Self::is_plain_run_status`] holds, and which has not been routed.
+    pub(crate) fn of_run_status(head: &Parts) -> Self {
+        let rule = policy::rule(&head.method, Some(RUN_STATUS), head.uri.path());
+        Self { route: RUN_STATUS.into(), parameters: None, rule, action: Action::of(head), creates: false }
+    }
+
+    /// True for a query of a run's status without parameters. Its handler checks the run's team, which saves a read.
+    pub(crate) fn is_plain_run_status(&self) -> bool {
+        self.route == RUN_STATUS && !self.rule.is_change && self.action.query().is_none()
+    }
+
     /// Returns the template that matched, or nothing for the fallback.
     pub(crate) fn route(&self) -> &str {
-        self.route.as_ref().map_or("", MatchedPath::as_str)
+        &self.route
     }
 
     /// Returns the records that can stand for the object in the path. The first that exists has its owner.

@@ -20,7 +20,7 @@ use super::caller::{Caller, CallerKind};
 use super::denial::Denial;
 use super::policy::{self, Object};
 use super::target::{NamedRecord, Target, parameters, route_of};
-use crate::error::{ApiError, bad_request, no_session_cluster};
+use crate::error::{ApiError, bad_request, no_session_cluster, private_object};
 use crate::params::path_parameter;
 use crate::state::{AppState, Freshness};
 
@@ -28,8 +28,20 @@ fn forbidden(text: String) -> ApiError {
     RestError::new(StatusCode::FORBIDDEN, text).into()
 }
 
+/// What is known about the caller's right to see the object in a request's path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Visibility {
+    Allowed,
+    /// The object does not exist. A private team may create it before the handler reads it.
+    Undecided,
+}
+
 /// Returns the caller as an actor, if their current role and teams let them use the route and see its object.
-pub(super) async fn authorize(app: &AppState, caller: &Caller, target: &Target) -> Result<Actor, Denial> {
+pub(super) async fn authorize(
+    app: &AppState,
+    caller: &Caller,
+    target: &Target,
+) -> Result<(Actor, Visibility), Denial> {
     let actor = actor_of(app, caller, target).await.map_err(RestError::from)?;
     if caller.needs_team && actor.teams().next().is_none() && target.route() != "/sso/logout" {
         return Err(Denial::ended_session(&caller.name, "the user has no role and is in no team"));
@@ -37,10 +49,11 @@ pub(super) async fn authorize(app: &AppState, caller: &Caller, target: &Target) 
     caller.authorize(&actor, target.rule.access, &target.action)?;
     check_unfrozen(app, caller, target).await.map_err(RestError::from)?;
     let audience = actor.audience();
-    if audience.is_limited() {
-        Box::pin(check_visible(app, &audience, target)).await.map_err(RestError::from)?;
+    if !audience.is_limited() || target.is_plain_run_status() {
+        return Ok((actor, Visibility::Allowed));
     }
-    Ok(actor)
+    let visibility = Box::pin(check_visible(app, &audience, target)).await.map_err(RestError::from)?;
+    Ok((actor, visibility))
 }
 
 /// Fails for a user below admin while the cluster is frozen, because the restored teams are not confirmed yet.
@@ -101,7 +114,12 @@ fn accepts_stale_teams(app: &AppState, target: &Target) -> bool {
 }
 
 /// Fails with 403 if the path names an object of a private team that the audience lacks.
-async fn check_visible(app: &AppState, audience: &Audience, target: &Target) -> Result<(), ApiError> {
+pub(super) async fn check_visible(
+    app: &AppState,
+    audience: &Audience,
+    target: &Target,
+) -> Result<Visibility, ApiError> {
+    let mut visibility = Visibility::Allowed;
     for NamedRecord { key, scope, description } in target.records() {
         let mut view = app.mirror.views().borrow().clone();
         // The watch cache may not have a new record yet, or during an outage its new owner.
@@ -109,16 +127,12 @@ async fn check_visible(app: &AppState, audience: &Audience, target: &Target) -> 
             view = app.view_of_keys(scope, Freshness::Linearizable).await?;
         }
         match view.snapshot().get(key.as_bytes()) {
-            Some(kv) if audience.hides_value(kv) => {
-                return Err(forbidden(format!(
-                    "{description} belongs to a private team: using it requires the role viewer in that team"
-                )));
-            }
-            Some(_) => break,
-            None => {}
+            Some(kv) if audience.hides_value(kv) => return Err(private_object(&description).into()),
+            Some(_) => return Ok(Visibility::Allowed),
+            None => visibility = Visibility::Undecided,
         }
     }
-    Ok(())
+    Ok(visibility)
 }
 
 /// Returns the actor of a request that creates something, working for the team that the request names. An object that

@@ -57,7 +57,7 @@ impl Gate {
         let served = async {
             let (checked_at, (mut head, body)) = (Instant::now(), request.into_parts());
             let (caller, target) = (bearer.caller().await?, Target::of(&mut head, rule).await);
-            let actor = teams::authorize(&self.app, &caller, &target).await?;
+            let (actor, visibility) = teams::authorize(&self.app, &caller, &target).await?;
             head.extensions.insert(actor.clone());
             let admitted = InFlight {
                 app: self.app.clone(),
@@ -65,6 +65,7 @@ impl Gate {
                 target,
                 role: caller.user_role(),
                 actor,
+                visibility,
                 checked_at,
             };
             admitted.read(Request::from_parts(head, body), next, drop).await

@@ -286,6 +286,7 @@ fn rest_service(
     let online = Arc::new(app.clone());
     let stale = AppState::from(Shared {
         batched: Arc::new(records.clone()),
+        polled: Arc::new(records.clone()),
         kv: Arc::new(records),
         online: Some(online.clone()),
         last_jobs: JobCache::default(),
@@ -355,6 +356,7 @@ fn shared_state(
     Ok(Shared {
         nodes: NodeClient::new(watch_cache.views())?,
         batched: with_known_nodes(Arc::new(Batched::new(kv.clone())), watch_cache.views()),
+        polled: Arc::new(Batched::new(kv.clone())),
         kv: with_known_nodes(kv, watch_cache.views()),
         clock,
         mirror: watch_cache,

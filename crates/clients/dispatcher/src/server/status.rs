@@ -16,7 +16,7 @@ use tower::ServiceExt as _;
 
 use super::{StartError, shared_state};
 use crate::access::Gate;
-use crate::api::router::{RestService, status};
+use crate::api::router::{RestService, polled, status};
 use crate::config::DispatcherOptions;
 use crate::state::AppState;
 use crate::state::capacity::Capacity;
@@ -26,8 +26,11 @@ use crate::state::live::start_cache;
 ///
 /// It uses the store only during a request, and only to read and watch. It has no listener, so the caller provides TLS,
 /// the browser guard and each request's [`server_runtime::serve::Peer`].
-#[derive(Clone)]
-pub struct StatusService(RestService);
+pub struct StatusService {
+    router: RestService,
+    app: AppState,
+    gate: Option<Gate>,
+}
 
 impl StatusService {
     /// Builds the service on the current runtime. If `is_secured`, it requires the credentials and roles that a
@@ -48,13 +51,16 @@ impl StatusService {
         let options = DispatcherOptions { web_tmpdir: "/".into(), ..DispatcherOptions::default() };
         let (_, no_session) = watch::channel(None);
         let clock = MemberClock::idle(kv.clone());
-        let mut app = shared_state((kv, clock), options, "", no_session, &unexported, no_cache, shutdown)?;
+        let mut app =
+            shared_state((kv.clone(), clock), options, "", no_session, &unexported, no_cache, shutdown)?;
         app.capacity = Arc::new(Capacity::new(app.options.run_submit_concurrent, overload));
-        // A read is no call here, and a request confirms only its own.
-        app.batched = app.kv.clone();
+        // A local read needs neither a batch nor a cache.
+        app.polled = kv.clone();
+        app.batched = kv.clone();
+        app.kv = kv;
         let app = AppState::from(app);
         let gate = is_secured.then(|| Gate::start(app.clone(), None, shutdown));
-        Ok(Self(status::service(app, gate)))
+        Ok(Self { router: status::service(app.clone(), gate.clone()), app, gate })
     }
 
     /// True for the paths of the status routes, and for the other paths below them, which get an error.
@@ -74,7 +80,11 @@ impl StatusService {
 
     /// Serves a request.
     pub async fn respond(&self, request: Request) -> Response {
-        let Ok(response) = self.0.clone().oneshot(request).await;
+        let (head, body) = request.into_parts();
+        if let Some(response) = polled::respond(&self.app, self.gate.as_ref(), &head).await {
+            return response;
+        }
+        let Ok(response) = self.router.clone().oneshot(Request::from_parts(head, body)).await;
         response
     }
 }

@@ -87,8 +87,10 @@ impl Deref for AppState {
 pub(crate) struct Shared {
     /// The client of the store.
     pub kv: Arc<dyn Kv>,
-    /// The client for the steps that every run takes and for its status, which share requests during a burst.
+    /// The client for the steps that every run takes, which share requests during a burst.
     pub(crate) batched: Arc<dyn Kv>,
+    /// The same for queries of status. No submission waits behind their responses, which can be large.
+    pub(crate) polled: Arc<dyn Kv>,
     /// The time for planners.
     pub(crate) clock: MemberClock,
     /// The dispatcher's configuration.
@@ -176,7 +178,7 @@ impl AppState {
 
     /// Like [`Self::view`], for a few single keys. Concurrent requests share a call to the store.
     pub(crate) async fn view_of_keys(&self, scope: Scope, freshness: Freshness) -> Result<View, KvError> {
-        Ok(self.read(&*self.batched, scope, freshness, None).await?.0)
+        Ok(self.read(&*self.polled, scope, freshness, None).await?.0)
     }
 
     /// Reads a scope and counts the keys of a range, linearizably and at one revision.

@@ -10,7 +10,7 @@ use kv_types::Revision;
 use parking_lot::Mutex;
 use records::{JobId, Scope, TriggerId, View};
 
-/// The number of runs that are remembered. A typical one takes 2 KiB.
+/// The number of runs that are remembered. A typical one takes 2 KiB, and none more than 5 KiB.
 const MAX_RUNS: usize = 8192;
 /// A longer body is rendered for each request.
 const MAX_BODY_BYTES: usize = 4 << 10;

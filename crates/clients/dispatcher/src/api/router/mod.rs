@@ -3,6 +3,7 @@
 pub(crate) mod document;
 mod operations;
 pub(crate) mod outage;
+pub(crate) mod polled;
 pub(crate) mod reverse_proxy;
 pub(crate) mod status;
 

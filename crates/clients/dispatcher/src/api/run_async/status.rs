@@ -11,7 +11,7 @@ use kv_client::TypedKey as _;
 use kv_types::Revision;
 use records::keys::{JobOwnerKey, NodeKey, RunKey, RunOwnerKey, RunTokenKey};
 use records::nodes::failing::with_failure;
-use records::ownership::{Actor, Owned as _};
+use records::ownership::{Actor, Owned as _, OwnedKey as _};
 use records::record::{Phase, Run, RunResult, RunToken, TokenEnd};
 use records::runs::RunState;
 use records::time::rfc3339;
@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use crate::admission::parse::trigger_id::parse_trigger;
 use crate::api::run_async::response::not_found;
-use crate::error::{ApiError, bad_request};
+use crate::error::{ApiError, bad_request, private_object};
 use crate::params::{Stale, actor_of, parameters_of, revision_of, stale_of, wait_of};
 use crate::public_url::PublicUrl;
 use crate::services::wait::{wait_until_watching, while_cached_in_progress};
@@ -52,7 +52,8 @@ pub(crate) async fn status(
     let query = parameters_of(&request, &["revision", "stale", "wait"])?;
     let freshness = stale_of(&query)?;
     let wait = Wait::of(&query)?;
-    let reader = Reader { app: &app, actor: actor_of(&request), public: PublicUrl::of(&request) };
+    let public = PublicUrl::of(&request);
+    let reader = Reader { app: &app, actor: actor_of(&request), prefix: public.prefix() };
     let remembered = app.statuses.get(&trigger);
     let remembered_job = || remembered.as_ref().map(|remembered| remembered.job.clone());
     let mut job = match &wait {
@@ -74,12 +75,10 @@ pub(crate) async fn status(
             Some(wait) => Box::pin(wait.until_due(&app, scope, &trigger)).await?,
             None => app.view_of_keys(scope, freshness).await?,
         };
-        if let Some(rendered) = remembered.and_then(|remembered| remembered.rendered.as_ref())
-            && let Some(body) = rendered.body(&view, &reader.presentation(&rendered.subject))
-        {
-            return Ok(respond::json_text(StatusCode::OK, body));
+        if let Some(response) = remembered.and_then(|remembered| reader.repeat(remembered, &view)) {
+            return Ok(response);
         }
-        match live::job_of_run(&view, &trigger) {
+        match Box::pin(reader.job_if_visible(&trigger, &view)).await? {
             Some(found) if job.as_ref() != Some(&found) => job = Some(found),
             _ => break view,
         }
@@ -88,17 +87,47 @@ pub(crate) async fn status(
     Box::pin(reader.render(trigger, view, freshness)).await
 }
 
+/// Returns the remembered response to a plain query, if the run has not changed and the actor may see it.
+pub(crate) async fn repeat(app: &AppState, actor: Actor, remembered: &Remembered) -> Option<Response> {
+    let view = app.view_of_keys(remembered.scope.clone(), Freshness::Linearizable).await.ok()?;
+    Reader { app, actor, prefix: "" }.repeat(remembered, &view)
+}
+
 /// The client of one request.
 struct Reader<'a> {
     app: &'a AppState,
     actor: Actor,
-    public: PublicUrl,
+    /// The prefix of the paths in a response.
+    prefix: &'a str,
 }
 
 impl Reader<'_> {
+    /// `view` must have the remembered scope.
+    fn repeat(&self, remembered: &Remembered, view: &View) -> Option<Response> {
+        let rendered = remembered.rendered.as_ref()?;
+        if self.actor.audience().hides_owner(rendered.subject.owner.as_deref()) {
+            return None;
+        }
+        Some(respond::json_text(StatusCode::OK, rendered.body(view, &self.presentation(&rendered.subject))?))
+    }
+
+    /// Returns the run's job. Fails for the run of a private team: access control leaves that to this route's own read.
+    async fn job_if_visible(&self, trigger: &TriggerId, view: &View) -> Result<Option<JobId>, RestError> {
+        let (audience, trigger) = (self.actor.audience(), trigger.clone());
+        parse(view, move |view| {
+            let (run, token) = (RunKey::new(&trigger), RunTokenKey::new(&trigger));
+            let stored = |key: String| view.snapshot().get(key.as_bytes());
+            match stored(run.encode()).or_else(|| stored(token.encode())) {
+                Some(kv) if audience.hides_value(kv) => Err(private_object(&run.describe())),
+                _ => Ok(live::job_of_run(view, &trigger)),
+            }
+        })
+        .await
+    }
+
     fn presentation(&self, subject: &Subject) -> Presentation {
         Presentation {
-            prefix: self.public.prefix().to_owned(),
+            prefix: self.prefix.to_owned(),
             shows_inputs: self.app.may_see_inputs(&self.actor, subject.owner.as_deref()),
             // The watch cache has the nodes, which saves every poll of a waiting run a read of all of them.
             failure: match subject.awaited_reconcilers {

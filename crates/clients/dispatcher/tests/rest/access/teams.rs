@@ -3,6 +3,8 @@
 //!
 //! A caller such as `"alice/pay"` is the user alice, acting on behalf of the team `pay`.
 
+use std::time::Duration;
+
 use kv_client::Kv as _;
 use kv_types::{PutRequest, RangeRequest};
 use records::keys::JobKey;
@@ -10,7 +12,9 @@ use records::record::UserRole;
 use records::{Scope, TxnBuilder, commit};
 use serde_json::{Value, json};
 
-use super::secured::{ANONYMOUS, FOREIGN_JOB, SecuredCluster, assert_ok, assert_response, assert_status};
+use super::secured::{
+    ANONYMOUS, FOREIGN_JOB, SecuredCluster, assert_ok, assert_response, assert_status, enable_node,
+};
 use crate::support::{WAIT_TIMEOUT, http::Part, multipart};
 
 /// Returns the body of a deployment that uses the secrets `own`, `lent` and `late`. It can be applied before they exist.
@@ -437,4 +441,34 @@ async fn a_new_team_does_not_inherit_the_ended_runs_of_a_deleted_team_with_its_n
     cluster.create_public_team("old", &[]).await;
     assert_eq!(record(&cluster, &format!("/job/{job}")).await["owned_by"], "deleted-team:old");
     cluster.stop().await;
+}
+
+#[tokio::test]
+async fn an_outsider_who_polls_a_trigger_id_never_sees_the_private_run_that_takes_it() {
+    let mut cluster = SecuredCluster::without_dispatchers().await;
+    let store = cluster.faulty_store();
+    cluster.add_dispatcher_with(store.clone(), enable_node).await;
+    cluster.create_private_team("vault", &["alice=submitter"]).await;
+    let jar = cluster.upload("alice/vault").await;
+    // A poll then spends most of its time between its first read and its last.
+    store.delay_read_responses(Duration::from_millis(10));
+    for trigger in ["a", "b", "c", "d"] {
+        let poll = async |route: &str| {
+            let line = format!("GET /run-async/{trigger}{route}");
+            let found = async {
+                loop {
+                    let response = cluster.call("bob", &line).await;
+                    if response.status != 404 {
+                        return response;
+                    }
+                }
+            };
+            assert_response(&tokio::time::timeout(WAIT_TIMEOUT, found).await.unwrap(), 403, "private team");
+        };
+        let submit = cluster.submit("alice/vault", trigger, &jar, json!({}));
+        assert_ok(&tokio::join!(submit, poll(""), poll("/history"), poll("?stale=true")).0);
+        // A member's query leaves a remembered response.
+        assert_ok(&cluster.call("alice", &format!("GET /run-async/{trigger}")).await);
+        poll("").await;
+    }
 }

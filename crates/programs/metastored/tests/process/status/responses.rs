@@ -110,6 +110,7 @@ async fn every_replica_responds_like_a_dispatcher_while_it_has_a_quorum() {
     assert!(!cluster.has_status_thread(), "the thread must not start before the first request");
     responses_are_equal(&cluster, &dispatcher).await;
     assert!(cluster.has_status_thread());
+    a_remembered_status_needs_the_same_rights(&cluster).await;
     other_requests_name_a_dispatcher(&cluster, &dispatcher).await;
     long_polls_are_limited_and_woken(&cluster, &dispatcher).await;
     reads_see_acknowledged_writes(&cluster, &dispatcher).await;
@@ -165,6 +166,20 @@ async fn submit_runs(cluster: &Cluster, dispatcher: &Server) {
         })
         .await;
     }
+}
+
+/// Checks the path on which a replica serves a repeated query.
+async fn a_remembered_status_needs_the_same_rights(cluster: &Cluster) {
+    let url = cluster.replicas[0].at("/run-async/a%2Fbad");
+    let with_role = |role: Role| cluster.pki.http_client(Some(&cluster.pki.issue(role.name(), Some(role))));
+    for _ in 0..2 {
+        assert_eq!(send(cluster.http.get(&url)).await.body["run"]["jobid"], FAILED_JOB);
+    }
+    assert_error(send(cluster.pki.http_client(None).get(&url)).await, 401, "authentication required");
+    assert_error(send(cluster.http.get(&url).bearer_auth("wrong")).await, 401, "invalid");
+    assert_error(send(with_role(Role::Node).get(&url)).await, 403, "requires the role viewer");
+    let of_viewer = send(with_role(Role::Viewer).get(&url)).await.body;
+    assert!(of_viewer["run"]["jobid"] == FAILED_JOB && of_viewer["run"]["code"].is_null(), "{of_viewer}");
 }
 
 /// Checks that the replicas and the dispatcher give the same response on every read-only route.
