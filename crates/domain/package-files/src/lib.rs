@@ -11,10 +11,10 @@
 //!
 //! `op` is the id of the operation that created a package.
 //!
-//! Each file is hashed and linked into `blobs` as it arrives, and the files are synced together. One rename publishes a
-//! package, after all its files and its descriptor are durable. One rename into `trash` removes it. After a crash between
-//! any two steps, the sweep at startup recognises the leftovers by their descriptor or marker, and touches nothing that has
-//! neither. A power cut can leave the blob of an unpublished file incomplete, so every user of a blob verifies it.
+//! Each file is hashed as it arrives, synced together with others, and only then linked into `blobs`. One rename
+//! publishes a package, after all its files and its descriptor are durable. One rename into `trash` removes it. After a
+//! crash between any two steps, the sweep at startup recognises the leftovers by their descriptor or marker, and touches
+//! nothing that has neither.
 //!
 //! A blob with a link count of 1 belongs to no package and may be deleted at any time. To use a blob, link it first
 //! and read it afterwards. An executable file has its own inode, because hard links share their mode. It is served from

@@ -166,7 +166,9 @@ fn the_blobs_of_an_unfinished_operation_are_not_collected() {
         let mut staging = store.stage("op1").unwrap();
         let mut writer = staging.create_file("big.jar").unwrap();
         writer.write(b"verified").unwrap();
-        staging.add(writer).unwrap()
+        let entry = staging.add(writer).unwrap();
+        staging.flush().unwrap();
+        entry
     };
     let mut again = store.stage("op1").unwrap();
     assert_eq!(store.collect_blobs().unwrap(), 0, "the unfinished operation still uses the blob");

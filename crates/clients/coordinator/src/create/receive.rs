@@ -69,10 +69,15 @@ pub(super) async fn from_list(
     let holders = upload.find_holders(peers, &asked_nodes(&view, name, targets, &manifest)).await;
     // A client that has disconnected repeats its request, or else its upload times out below.
     let _ = response.send(Listed::Begun { op: op.clone(), missing: upload.missing() });
-    let mut files = tokio::select! {
-        files = upload.complete(peers, name, holders, *deadline) => files?,
-        error = wait_until_fenced(operation) => return Err(error),
+    let files = tokio::select! {
+        files = upload.complete(peers, name, holders, *deadline) => files,
+        error = wait_until_fenced(operation) => Err(error),
     };
+    if files.is_err() {
+        // The rollback or the next coordinator needs the staging directory for itself.
+        upload.abandon().await;
+    }
+    let mut files = files?;
     // The same files, plus the modes that publishing applies.
     files.manifest = manifest;
     Ok(files)

@@ -3,12 +3,12 @@
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use crate::disk::fsx;
 use crate::disk::layout::{MARKER, check_id};
-use crate::disk::sync_queue::SyncQueue;
+use crate::disk::sync_queue::{MAX_QUEUED, SyncQueue};
 use crate::limits::MAX_FILES;
 use crate::package::error::StoreError;
 use crate::package::manifest::{FileEntry, Manifest};
@@ -23,7 +23,8 @@ pub struct Staging {
     pub(crate) dir: PathBuf,
     tree: Tree,
     files: Vec<FileEntry>,
-    unsynced: SyncQueue,
+    /// The files that are in the tree, but are neither durable nor blobs yet.
+    unsynced: Vec<(File, FileEntry)>,
 }
 
 /// A file being received.
@@ -89,7 +90,7 @@ impl Staging {
         for below in [tree, dir.join("parts")] {
             fs::create_dir_all(&below).map_err(fsx::context("create", &below))?;
         }
-        let (tree, unsynced) = (Tree::default(), SyncQueue::default());
+        let (tree, unsynced) = (Tree::default(), Vec::new());
         Ok(Self { store: store.clone(), op: op.into(), dir, tree, files: Vec::new(), unsynced })
     }
 
@@ -104,7 +105,7 @@ impl Staging {
     pub fn add(&mut self, writer: FileWriter) -> Result<FileEntry, StoreError> {
         let FileWriter { path, at, file, hasher, size } = writer;
         let entry = FileEntry { path, size, blake3: hasher.finalize().into() };
-        self.add_written(file, at, &entry).map(|()| entry)
+        self.add_written(file, &at, &entry).map(|()| entry)
     }
 
     /// Stages a file whose `content` has the entry's size and hash.
@@ -112,19 +113,36 @@ impl Staging {
         let at = self.claim(&entry.path)?;
         let mut file = fsx::create_new(&at)?;
         file.write_all(content).map_err(fsx::context("write", &at))?;
-        self.add_written(file, at, entry)
+        self.add_written(file, &at, entry)
     }
 
     /// Completes a verified file that is at its path in the tree.
-    fn add_written(&mut self, file: File, at: PathBuf, entry: &FileEntry) -> Result<(), StoreError> {
-        file.set_permissions(Permissions::from_mode(0o444)).map_err(fsx::context("set the mode of", &at))?;
-        self.link_blob(&at, entry)?;
+    fn add_written(&mut self, file: File, at: &Path, entry: &FileEntry) -> Result<(), StoreError> {
+        file.set_permissions(Permissions::from_mode(0o444)).map_err(fsx::context("set the mode of", at))?;
         self.files.push(entry.clone());
-        self.unsynced.push(at, entry.size)
+        self.unsynced.push((file, entry.clone()));
+        if self.unsynced.len() >= MAX_QUEUED { self.flush() } else { Ok(()) }
+    }
+
+    /// Syncs the files that were added, and then links them into `blobs`, where peers and later attempts find them.
+    ///
+    /// Abandon the staging directory after an error. No blob then has a file whose sync has failed, which would read back
+    /// intact from the page cache.
+    pub fn flush(&mut self) -> Result<(), StoreError> {
+        let (tree, mut queue, mut entries) = (self.dir.join("tree"), SyncQueue::default(), Vec::new());
+        for (file, entry) in std::mem::take(&mut self.unsynced) {
+            queue.push(file, tree.join(&entry.path))?;
+            entries.push(entry);
+        }
+        queue.flush()?;
+        entries.iter().try_for_each(|entry| self.link_blob(&tree.join(&entry.path), entry))
     }
 
     /// Stages a file from an intact local blob or package with the same hash. Returns false if there is none.
     pub fn reuse(&mut self, entry: &FileEntry) -> Result<bool, StoreError> {
+        if self.unsynced.iter().any(|(_, added)| added.blake3 == entry.blake3) {
+            self.flush()?;
+        }
         let Some(taken) = self.take_blob(entry)? else { return self.copy_indexed(entry) };
         if !blob_is_good(&taken, entry) {
             fs::remove_file(&taken).map_err(fsx::context("delete", &taken))?;
@@ -133,19 +151,7 @@ impl Staging {
         let at = self.claim(&entry.path)?;
         fs::rename(&taken, &at).map_err(fsx::context("rename into", &at))?;
         self.files.push(entry.clone());
-        // The blob may belong to an operation that has not synced it yet.
-        if !self.is_published(&at, entry) {
-            self.unsynced.push(at, entry.size)?;
-        }
         Ok(true)
-    }
-
-    /// True if the file at `at` is a hard link to a file of a published package, which is durable.
-    fn is_published(&self, at: &Path, entry: &FileEntry) -> bool {
-        let identity = |path: &Path| path.metadata().ok().map(|found| (found.dev(), found.ino()));
-        identity(at).is_some_and(|staged| {
-            self.store.file_index().find(&entry.blake3).any(|path| identity(&path) == Some(staged))
-        })
     }
 
     /// Links the blob into this directory, if it exists. The link protects it from collection while it is read.
@@ -175,7 +181,7 @@ impl Staging {
         }
         let at = self.claim(&entry.path)?;
         fs::rename(&part, &at).map_err(fsx::context("rename into", &at))?;
-        self.add_written(file, at, entry)
+        self.add_written(file, &at, entry)
     }
 
     /// Stages a file that needs no transfer, because it is empty or its partial file is complete and intact. Returns
@@ -238,15 +244,19 @@ impl Staging {
 
     /// Makes the tree durable. From here on it can be published.
     pub fn seal(mut self) -> Result<Sealed, StoreError> {
+        self.flush()?;
         let manifest = Manifest::new(self.files)?;
-        self.unsynced.push_directories(&self.dir.join("tree"))?;
-        self.unsynced.push(self.dir.clone(), 0)?;
-        self.unsynced.flush()?;
+        let mut directories = SyncQueue::default();
+        directories.push_directories(&self.dir.join("tree"))?;
+        directories.push_directory(&self.dir)?;
+        directories.flush()?;
         Ok(Sealed { store: self.store, op: self.op, dir: self.dir, manifest })
     }
 
     /// Deletes the staging directory and the blobs that only it referenced.
     pub fn discard(self) -> Result<(), StoreError> {
+        // NFS cannot delete a directory with open files.
+        drop(self.unsynced);
         fsx::delete_tree(&self.dir)?;
         self.store.collect_blobs().map(drop)
     }

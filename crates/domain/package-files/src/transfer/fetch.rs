@@ -143,11 +143,20 @@ impl Fetcher {
     /// are reused, and the others are fetched. Transfers are not shared: allow only one caller per operation.
     pub async fn receive(&self, wanted: &FetchRequest, sources: &[String]) -> Result<Sealed, FetchError> {
         let (store, w) = (self.store.clone(), wanted.clone());
-        let (mut staging, lacking) = blocking(move || {
+        let mut staging = blocking(move || {
             store.check_space_for(&w.op, w.manifest.total_bytes())?;
-            stage_available(store.stage(&w.op)?, w.manifest.files(), &Batch::default())
+            store.stage(&w.op)
         })
         .await?;
+        let mut lacking = Vec::new();
+        // One group at a time, so that little work outlives a caller that is cancelled.
+        for group in batch::groups(wanted.manifest.files(), |file| file.size) {
+            let files = group.to_vec();
+            let remaining;
+            (staging, remaining) =
+                blocking(move || stage_available(staging, &files, &Batch::default())).await?;
+            lacking.extend(remaining);
+        }
         let mut sources: Vec<Peer> = sources.iter().map(|s| self.downloads.at(s)).collect();
         let mut batch_sources = sources.clone();
         for files in batch::groups(&lacking, |file| file.size) {
@@ -178,6 +187,7 @@ fn stage_available(
             lacking.push(file.clone());
         }
     }
+    staging.flush()?;
     Ok((staging, lacking))
 }
 
@@ -291,7 +301,8 @@ async fn fetch_file(
         }
         let entry = file.clone();
         let added;
-        (added, staging) = blocking(move || Ok((staging.add_part(&entry), staging))).await?;
+        (added, staging) =
+            blocking(move || Ok((staging.add_part(&entry).and_then(|()| staging.flush()), staging))).await?;
         match added {
             Ok(()) => return Ok(staging),
             Err(StoreError::Hash { .. }) if had > 0 => {

@@ -112,7 +112,7 @@ impl Location {
             Some((bucket, key)) => Target::Object(bucket.upload(key, size)),
             None => Target::File(local::create_file(&self.path)?),
         };
-        Ok(NewFile { location: self.clone(), target, is_finished: false })
+        Ok(NewFile { location: self.clone(), target })
     }
 
     /// Durably writes a small new file.
@@ -149,12 +149,12 @@ impl Display for Location {
 pub(crate) struct NewFile {
     location: Location,
     target: Target,
-    is_finished: bool,
 }
 
 enum Target {
     File(File),
     Object(bucket::Upload),
+    Finished,
 }
 
 impl NewFile {
@@ -163,16 +163,16 @@ impl NewFile {
         if let Target::File(file) = &self.target {
             file.sync_all().map_err(at(&self.location))?;
         }
-        self.finish_unsynced()
+        self.finish_unsynced().map(drop)
     }
 
-    /// Completes the file. The caller must sync a local one.
-    pub(crate) fn finish_unsynced(mut self) -> Result<(), Failure> {
-        if let Target::Object(upload) = &mut self.target {
-            upload.finish()?;
+    /// Completes the file. Returns a local one, which the caller must sync.
+    pub(crate) fn finish_unsynced(mut self) -> Result<Option<File>, Failure> {
+        match std::mem::replace(&mut self.target, Target::Finished) {
+            Target::File(file) => Ok(Some(file)),
+            Target::Object(mut upload) => upload.finish().map(|()| None),
+            Target::Finished => Ok(None),
         }
-        self.is_finished = true;
-        Ok(())
     }
 }
 
@@ -184,6 +184,7 @@ impl Write for NewFile {
         match &mut self.target {
             Target::File(file) => file.write(bytes),
             Target::Object(upload) => upload.write(bytes).map_err(io::Error::other),
+            Target::Finished => Ok(0),
         }
     }
 
@@ -194,7 +195,7 @@ impl Write for NewFile {
 
 impl Drop for NewFile {
     fn drop(&mut self) {
-        if !self.is_finished && matches!(self.target, Target::File(_)) {
+        if matches!(self.target, Target::File(_)) {
             // If this fails, the next attempt to create the file reports it.
             let _ = fs::remove_file(&self.location);
         }

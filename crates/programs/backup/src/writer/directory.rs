@@ -12,7 +12,7 @@ use std::{
 use ctl_client::exit::{CONFLICT, Failure};
 use package_files::{Digest, SyncQueue};
 
-use super::{Blob, Repository, Staged, reject_backup};
+use super::{Blob, Repository, Staged, Written, reject_backup};
 use crate::{
     catalog::{self, Entry},
     format::{ENCRYPTED, FILES, Index, MANIFESTS, SNAPSHOT},
@@ -84,12 +84,13 @@ fn link(backup: &Location, blob: &Blob, to: &Location) -> Option<Digest> {
 impl Repository for Directory {
     fn stage(&mut self, _: &str) -> Result<Staged, Failure> {
         if let Some(abandoned) = self.draft.take() {
+            // Its files are reused through new descriptors, which need not report an earlier write error.
+            self.unsynced.flush().map_err(at(&self.location))?;
             // This only frees space early: the draft is deleted with the writer.
             for suffix in ["", ENCRYPTED] {
                 let _ = fs::remove_file(abandoned.join(&format!("{SNAPSHOT}{suffix}")));
             }
             self.earlier.push(abandoned);
-            self.unsynced = SyncQueue::default();
         }
         let backup = self.draft.insert(self.partial.join(&self.earlier.len().to_string())).clone();
         [MANIFESTS, FILES].iter().try_for_each(|part| create_dirs(backup.join(part).as_ref()))?;
@@ -110,17 +111,19 @@ impl Repository for Directory {
             hash
         };
         let Some(hash) = self.earlier.iter().rev().find_map(take) else { return Ok(false) };
-        self.add(staged, blob, hash).map(|()| true)
+        let unsynced = Some(local::open(to.as_ref())?);
+        self.add(staged, blob, Written { hash, unsynced }).map(|()| true)
     }
 
-    fn add(&mut self, staged: &Staged, blob: &Blob, hash: Digest) -> Result<(), Failure> {
-        let path = staged.blobs.as_ref().join(&blob.path);
+    fn add(&mut self, staged: &Staged, blob: &Blob, written: Written) -> Result<(), Failure> {
         if blob.hash.is_none() {
-            let checksum = staged.blobs.as_ref().join(format!("{}{CHECKSUM}", blob.path));
-            local::create_file(&checksum)?.write_all(hash.to_string().as_bytes()).map_err(at(&checksum))?;
-            self.unsynced.push(checksum, CHECKSUM_BYTES as u64).map_err(at(&self.location))?;
+            let path = staged.blobs.as_ref().join(format!("{}{CHECKSUM}", blob.path));
+            let mut checksum = local::create_file(&path)?;
+            checksum.write_all(written.hash.to_string().as_bytes()).map_err(at(&path))?;
+            self.unsynced.push(checksum, path).map_err(at(&self.location))?;
         }
-        self.unsynced.push(path, blob.size).map_err(at(&self.location))
+        let Some(file) = written.unsynced else { return Ok(()) };
+        self.unsynced.push(file, staged.blobs.as_ref().join(&blob.path)).map_err(at(&self.location))
     }
 
     fn publish(&mut self, staged: &Staged, index: &mut Index, target: &Location) -> Result<(), Failure> {

@@ -17,6 +17,7 @@ use ctl_client::{
 use package_files::{Digest, FileEntry, Manifest};
 
 pub(crate) use self::output::Output;
+use self::output::Written;
 use crate::{
     catalog::{self, Entry, name_of},
     encryption::Recipients,
@@ -53,8 +54,8 @@ trait Repository {
     /// Adds a blob that is already stored to the staged backup. Returns false if it has to be written.
     fn reuse(&mut self, staged: &Staged, blob: &Blob) -> Result<bool, Failure>;
 
-    /// Notes that a blob was written, and that its stored bytes have this hash. It is durable once the backup is published.
-    fn add(&mut self, staged: &Staged, blob: &Blob, hash: Digest) -> Result<(), Failure>;
+    /// Adds a blob that was written. It is durable once the backup is published.
+    fn add(&mut self, staged: &Staged, blob: &Blob, written: Written) -> Result<(), Failure>;
 
     /// Writes the index, and makes the backup appear as `target`.
     fn publish(&mut self, staged: &Staged, index: &mut Index, target: &Location) -> Result<(), Failure>;

@@ -1,6 +1,9 @@
 //! Writes one file of a backup, encrypted if there are recipients.
 
-use std::io::{self, Write};
+use std::{
+    fs::File,
+    io::{self, Write},
+};
 
 use age::stream::StreamWriter;
 use ctl_client::{client::Sink, exit::Failure};
@@ -18,6 +21,14 @@ pub(crate) struct Output {
     recipients: Option<Recipients>,
     /// Created at the first write.
     stream: Option<Stream>,
+}
+
+/// A file that is complete.
+pub(super) struct Written {
+    /// The hash of its stored bytes.
+    pub hash: Digest,
+    /// The file, if it is local.
+    pub unsynced: Option<File>,
 }
 
 enum Stream {
@@ -61,11 +72,10 @@ impl Output {
         self.into_file()?.0.finish()
     }
 
-    /// Completes a file that its repository will sync, and returns the hash of its stored bytes.
-    pub(super) fn finish_unsynced(self) -> Result<Digest, Failure> {
+    /// Completes a file that its repository will sync.
+    pub(super) fn finish_unsynced(self) -> Result<Written, Failure> {
         let Hashed(file, hasher) = *self.into_file()?;
-        file.finish_unsynced()?;
-        Ok(hasher.finalize().into())
+        Ok(Written { unsynced: file.finish_unsynced()?, hash: hasher.finalize().into() })
     }
 
     fn into_file(mut self) -> Result<Box<Hashed>, Failure> {

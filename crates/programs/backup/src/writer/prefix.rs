@@ -21,7 +21,7 @@ use package_files::Digest;
 use rand::seq::IteratorRandom as _;
 
 use super::{
-    Blob, Repository, Staged,
+    Blob, Repository, Staged, Written,
     marker::{Marker, Work},
     reject_backup,
 };
@@ -136,7 +136,7 @@ impl Repository for Prefix {
         Ok(is_stored)
     }
 
-    fn add(&mut self, _: &Staged, blob: &Blob, _: Digest) -> Result<(), Failure> {
+    fn add(&mut self, _: &Staged, blob: &Blob, _: Written) -> Result<(), Failure> {
         self.uploaded.insert(blob.path.clone());
         self.needed.insert(blob.path.clone());
         Ok(())

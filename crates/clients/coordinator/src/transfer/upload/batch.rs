@@ -31,9 +31,9 @@ impl Upload {
         let files: Vec<&FileEntry> =
             listed.filter(|file| batch.get(&file.blake3, file.size).is_some()).collect();
         let digests: Vec<Digest> = files.iter().map(|file| file.blake3).collect();
-        let received =
-            files.iter().map(|file| Received { blake3: file.blake3, received: file.size }).collect();
         self.take(digests, move |staging, file| staging.add_from(&batch, file).map(drop)).await?;
-        Ok(received)
+        // An upload that has ended stages nothing.
+        let staged = files.into_iter().filter(|file| !self.is_wanted(&file.blake3));
+        Ok(staged.map(|file| Received { blake3: file.blake3, received: file.size }).collect())
     }
 }

@@ -251,6 +251,12 @@ impl Upload {
         Ok(())
     }
 
+    /// Ends an upload that has failed, and waits until no request stages files any more.
+    pub(crate) async fn abandon(&self) {
+        self.end.cancel();
+        self.staging.lock().await.take();
+    }
+
     fn entry(&self, digest: &Digest) -> Option<&FileEntry> {
         self.entries.get(digest)?.first()
     }
@@ -299,16 +305,19 @@ impl Upload {
         let upload = self.clone();
         blocking(move || {
             let mut staging = upload.staging.blocking_lock();
-            let Some(staging) = staging.as_mut() else { return Ok(()) };
-            for digest in digests.iter().filter(|digest| upload.is_wanted(digest)) {
-                let Some([first, others @ ..]) = upload.entries.get(digest).map(Vec::as_slice) else {
-                    continue;
-                };
-                add(staging, first)?;
+            let Some(staging) = staging.as_mut().filter(|_| !upload.end.is_cancelled()) else {
+                return Ok(());
+            };
+            let wanted = digests.iter().filter(|digest| upload.is_wanted(digest));
+            let files: Vec<_> =
+                wanted.filter_map(|digest| upload.entries.get(digest)?.split_first()).collect();
+            files.iter().try_for_each(|(first, _)| add(staging, first))?;
+            staging.flush()?;
+            for (first, others) in files {
                 for other in others {
                     staging.reuse(other)?;
                 }
-                upload.note_staged(digest);
+                upload.note_staged(&first.blake3);
             }
             Ok(())
         })
@@ -358,6 +367,7 @@ fn stage(
         wanted.insert(file.blake3, file.size);
         parts.insert(file.blake3, staging.part(file));
     }
+    staging.flush()?;
     store.check_space_for(op, wanted.values().fold(0, |sum, size| sum.saturating_add(*size)))?;
     Ok((staging, wanted, parts))
 }

@@ -71,7 +71,7 @@ fn a_reuse_waits_for_garbage_collection_and_finds_the_blob_deleted() {
     // Adding a downloaded file to the blobs takes the same lock.
     let collecting = store.blobs();
     fs::write(staging.part(&entry), b"shared").unwrap();
-    let done = start(move || (staging.add_part(&entry).unwrap(), staging));
+    let done = start(move || (staging.add_part(&entry).and_then(|()| staging.flush()).unwrap(), staging));
     assert_blocked(&done);
     fs::remove_dir(blob.parent().unwrap()).unwrap();
     drop(collecting);

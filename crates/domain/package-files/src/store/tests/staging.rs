@@ -1,4 +1,4 @@
-//! Tests concurrent operations that stage the same content and are then discarded.
+//! Tests concurrent operations that stage the same content.
 
 use crate::package::digest::Digest;
 use crate::package::manifest::FileEntry;
@@ -17,6 +17,7 @@ fn receive(store: &PackageStore, op: &str) -> Staging {
     let mut writer = staging.create_file("a").unwrap();
     writer.write(CONTENT).unwrap();
     staging.add(writer).unwrap();
+    staging.flush().unwrap();
     staging
 }
 
@@ -49,4 +50,19 @@ fn discarding_an_operation_does_not_fail_a_concurrent_one() {
     });
     let left = std::fs::read_dir(store.layout().blobs()).unwrap().count();
     assert_eq!(left, 0, "a blob leaked");
+}
+
+#[test]
+fn a_file_becomes_a_blob_only_after_its_sync() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = PackageStore::open(directory.path(), StoreOptions { min_free_bytes: 0 }).unwrap();
+    let mut staging = store.stage("op1").unwrap();
+    staging.add_verified(&entry("a"), CONTENT).unwrap();
+    assert_eq!(store.blob(&Digest::of(CONTENT)), None);
+    assert!(
+        !store.stage("op2").unwrap().reuse(&entry("a")).unwrap(),
+        "another operation must not rely on it"
+    );
+    assert!(staging.reuse(&entry("b")).unwrap(), "its own operation syncs it first");
+    assert!(store.blob(&Digest::of(CONTENT)).is_some());
 }

@@ -117,7 +117,8 @@ impl<'a> Upload<'a> {
         let body = packed.map_err(|error| Failure::failed(error.to_string()))?.body;
         let chunks: Vec<Bytes> = body.chunks(BATCH_CHUNK_BYTES).map(|chunk| body.slice_ref(chunk)).collect();
         let path = format!("{}/files?op={}", self.path, encode_value(&self.op));
-        let response = put(dispatchers, &path, || Ok(stream::iter(chunks.clone()).map(Ok))).await?;
+        let response =
+            put(dispatchers, &path, Body::Batch, || Ok(stream::iter(chunks.clone()).map(Ok))).await?;
         Ok(parse::<ReceivedFiles>(response).await?.files)
     }
 
@@ -137,7 +138,10 @@ impl<'a> Upload<'a> {
                 let _ = count.send(chunk.len() as u64);
             }))
         };
-        put(dispatchers, &path, open).await.map(drop).map_err(|failure| failure.with_context(&file.path))
+        put(dispatchers, &path, Body::File, open)
+            .await
+            .map(drop)
+            .map_err(|failure| failure.with_context(&file.path))
     }
 
     fn file(&self, missing: &MissingFile) -> Result<&'a ListedFile, Failure> {
@@ -150,15 +154,25 @@ impl<'a> Upload<'a> {
     }
 }
 
+/// What a request uploads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Body {
+    /// It can be sent again as it is.
+    Batch,
+    /// After a failure it continues at another offset.
+    File,
+}
+
 /// Sends the body that `open` returns for each attempt, and abandons an attempt that stalls.
 async fn put<S: Stream<Item = io::Result<Bytes>> + Send + 'static>(
     dispatchers: &Dispatchers,
     path: &str,
+    body: Body,
     open: impl Fn() -> Result<S, Failure>,
 ) -> Result<Response, Failure> {
     let (progress, sent) = watch::channel((0, 0));
     let dispatchers = dispatchers.uploading(sent);
-    let response = dispatchers.call(Method::PUT, path, false, async |request| {
+    let response = dispatchers.call(Method::PUT, path, body == Body::Batch, async |request| {
         let progress = progress.clone();
         let chunks =
             open()?.inspect_ok(move |chunk| progress.send_modify(|(bytes, _)| *bytes += chunk.len() as u64));

@@ -90,11 +90,11 @@ impl<'a> Downloads<'a> {
 }
 
 impl Dispatchers {
-    /// Tries once to download a batch. If the cause of a failure lasts, the download of a single file reports it.
+    /// Downloads a batch. If the cause of a failure lasts, the download of a single file reports it.
     async fn download_batch(&self, files: &[PackageFile<'_>]) -> Option<Batch> {
         let wanted = WantedFiles { hashes: files.iter().filter_map(|file| file.hash.parse().ok()).collect() };
         let route = files.first()?.route("");
-        let response = self.call(Method::POST, &route, false, async |request| Ok(request.json(&wanted)));
+        let response = self.call(Method::POST, &route, true, async |request| Ok(request.json(&wanted)));
         let response = timeout(STALL_TIMEOUT, response).await.ok()?.ok()?;
         Batch::receive(response.bytes_stream(), STALL_TIMEOUT).await.ok()
     }
