@@ -22,7 +22,7 @@ use job_guard::logs;
 use job_guard::spec::AttemptDir;
 use records::JobId;
 use serde::Deserialize;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::config::limits::{ATTEMPTS_KEPT, LOG_RESPONSE_BYTES};
 use crate::job::files::freed;
@@ -33,6 +33,8 @@ use crate::supervisor::work_dir::attempts_of;
 const CHECK_INTERVAL: Duration = Duration::from_millis(25);
 /// The checks that it may make beyond that rate. They cover the files that an attempt creates when it starts.
 const CHECK_BURST: u32 = 32;
+/// The interval between its checks if the host denies an inotify watch.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -95,9 +97,9 @@ async fn until_readable(node: &NodeState, dir: AttemptDir, stream: &str, offset:
             must_wait().then(|| changes.watch(dir.path())).filter(|_| must_wait())
         });
         let Some(watch) = waiting.await else { return };
-        // Without a watch, this loop polls.
-        if let Some(change) = watch {
-            change.happened().await;
+        match watch {
+            Some(change) => change.happened().await,
+            None => sleep(POLL_INTERVAL).await,
         }
     }
 }

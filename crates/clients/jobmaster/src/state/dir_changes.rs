@@ -61,7 +61,7 @@ impl DirChanges {
             match inotify::add_watch(inotify, path, flags) {
                 Err(Errno::NOENT) => missing = Some(path),
                 // It was created before its parent was watched.
-                Ok(_) if missing.is_some_and(Path::exists) => return None,
+                Ok(_) if missing.is_some_and(Path::exists) => return self.watch(dir),
                 added => return added.ok().map(|watch| DirChange { watch, fired }),
             }
         }

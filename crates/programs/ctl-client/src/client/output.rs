@@ -7,7 +7,10 @@ use std::{
 
 use records::JobId;
 use reqwest::{Method, RequestBuilder, Response};
-use tokio::time::{Instant, sleep_until};
+use tokio::{
+    sync::Mutex,
+    time::{Instant, sleep_until},
+};
 
 use super::Client;
 use crate::exit::{Failure, NOT_FOUND, UNAVAILABLE};
@@ -17,7 +20,7 @@ const CHUNK_BYTES: u64 = 4 << 20;
 /// How long one request waits for new output.
 const LONG_POLL: Duration = Duration::from_secs(10);
 /// The minimum interval between the requests for a stream that keeps growing, so that each brings many lines.
-const BUSY_INTERVAL: Duration = Duration::from_millis(100);
+const BUSY_INTERVAL: Duration = Duration::from_millis(200);
 /// The minimum interval between requests that bring nothing. A server does not wait if the attempt has ended or its node is
 /// down, and neither does one of 0.6.0.
 const RETRY_INTERVAL: Duration = Duration::from_millis(300);
@@ -31,6 +34,10 @@ const LOG_OFFSET: &str = "x-log-offset";
 const LOG_SINCE_OFFSET: &str = "x-log-since-offset";
 /// Response header of a chunk that comes from the store, because the attempt's node cannot serve it.
 const LOG_TAIL_ONLY: &str = "x-log-tail-only";
+
+/// Held by the stream that is printing. A response arrives in pieces that end anywhere, so concurrent streams would tear
+/// each other's lines where stdout and stderr go to one place.
+static PRINTING: Mutex<()> = Mutex::const_new(());
 
 /// One of the two output streams of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -107,6 +114,7 @@ impl Stream {
     /// Like [`Self::print_available`], but the first request waits up to `wait` for output.
     async fn print_within(&mut self, client: Client<'_>, wait: Duration) -> Result<(), Failure> {
         let (dispatchers, mut end) = (client.dispatchers().await?, None);
+        let mut printing = None;
         loop {
             let path = path(&self.job, &self.attempt, self.source);
             let path = match self.since_ms {
@@ -120,6 +128,9 @@ impl Stream {
                     .timeout(wait + client.timeout()))
             };
             let mut response = dispatchers.call(Method::GET, &path, true, waiting).await?;
+            if printing.is_none() {
+                printing = Some(PRINTING.lock().await);
+            }
             self.at = number(&response, LOG_SINCE_OFFSET).unwrap_or(self.at);
             // A stream is shorter than `at` after a full disk has cost it an incomplete line. The chunk is empty then.
             let begins = number(&response, LOG_OFFSET).unwrap_or(0).max(self.at);
@@ -156,6 +167,11 @@ impl Stream {
                 "metactl: {dropped} bytes of output were dropped here: the node's disk was full, or the output exceeded job.output.max-bytes"
             );
         }
+    }
+
+    /// True if the output that was printed ends with an incomplete line.
+    pub fn is_inside_line(&self) -> bool {
+        self.is_inside_line
     }
 
     /// Ends an incomplete line, so that output which does not continue it starts on its own line.

@@ -75,7 +75,12 @@ pub(crate) async fn until_readable(
     (offset, since_ms): (i64, Option<u64>),
     wait: Duration,
 ) -> Result<(), ApiError> {
-    let (view, attempt, path) = locate(app, id, attempt, stream).await?;
+    // A stale view can only make the wait end early or in vain.
+    let cached = app.mirror.views().borrow().clone();
+    let (view, attempt, path) = match locate_in(cached, id, attempt, stream) {
+        Ok(found) => found,
+        Err(_) => locate(app, id, attempt, stream).await?,
+    };
     let is_current = view.get(&JobKey::new(id))?.is_some_and(|job| {
         !job.state.is_terminal() && job.attempts.last().is_some_and(|last| last.number == attempt.number)
     });
@@ -97,13 +102,20 @@ async fn locate(
     attempt: &str,
     stream: &str,
 ) -> Result<(View, Attempt, String), ApiError> {
+    locate_in(app.fresh(Scope::nodes().and_key(&JobKey::new(id))).await?, id, attempt, stream)
+}
+
+fn locate_in(
+    view: View,
+    id: &JobId,
+    attempt: &str,
+    stream: &str,
+) -> Result<(View, Attempt, String), ApiError> {
     if stream != "stdout" && stream != "stderr" {
         let text = format!("unknown output stream \"{stream}\"; use stdout or stderr");
         return Err(RestError::new(StatusCode::NOT_FOUND, text).into());
     }
-    let key = JobKey::new(id);
-    let view = app.fresh(Scope::nodes().and_key(&key)).await?;
-    let job = view.get(&key)?.ok_or_else(|| no_job(id))?;
+    let job = view.get(&JobKey::new(id))?.ok_or_else(|| no_job(id))?;
     let attempt = find_attempt(id, &job, attempt)?.clone();
     let path = format!("/jobs/{id}/attempts/{}/{stream}", attempt.number);
     Ok((view, attempt, path))

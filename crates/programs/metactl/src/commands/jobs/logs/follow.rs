@@ -131,6 +131,8 @@ impl Follower<'_> {
     }
 
     async fn read(&mut self) -> Result<(), Failure> {
+        // The stream that was interrupted completes its line first.
+        self.streams.sort_by_key(|stream| !stream.is_inside_line());
         for stream in &mut self.streams {
             stream.print_available(self.globals.client()).await?;
         }
