@@ -12,7 +12,7 @@ use super::{Context, CoreHistory};
 use crate::auth::caller::Caller;
 use crate::auth::need::Need;
 use crate::auth::policy::{Denial, Principal};
-use crate::watch::{KeyFilter, Responses, StreamEnv, WatchRights, serve_filtered};
+use crate::watch::{Converted, KeyFilter, Responses, StreamEnv, WatchRights, serve_filtered};
 
 /// Names a denial in the audit log.
 const ACTION: &str = "Watch";
@@ -24,6 +24,7 @@ impl Context {
         caller: Caller,
         requests: impl Stream<Item = Result<WatchRequest, Status>> + Send + Unpin + 'static,
         requires_leader: bool,
+        converted: Option<Converted>,
     ) -> Responses {
         let filter = match self.policy.principal(&self.core.read(), &caller) {
             Ok(Principal::Service(profile)) => Some(KeyFilter(Arc::new(move |key| profile.can_read(key)))),
@@ -36,7 +37,8 @@ impl Context {
             is_filtered: filter.is_some(),
             token_user: OnceLock::new(),
         };
-        let responses = serve_filtered(self.stream_env(Arc::new(rights)), filter, requests, requires_leader);
+        let env = StreamEnv { converted, ..self.stream_env(Arc::new(rights)) };
+        let responses = serve_filtered(env, filter, requests, requires_leader);
         responses.handle().on_eviction(move || overload.rejected(Work::Read, name));
         responses
     }
@@ -48,6 +50,7 @@ impl Context {
             hub: self.hub.clone(),
             history: Arc::new(CoreHistory(self.core.clone(), self.workers.clone())),
             headers: self.headers.clone(),
+            converted: None,
             has_leader: self.has_leader.clone(),
             leader_patience: self.leader_grace,
             progress_interval: self.progress_interval,

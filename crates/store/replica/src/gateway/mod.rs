@@ -48,7 +48,7 @@ use crate::metrics::traffic::{CountedResponse, count_request, count_response};
 use crate::rpc::deadline::SERVER_TIMEOUT;
 use crate::rpc::response_budget::{first_frame, permit_of};
 use crate::rpc::size_limit::too_large_as_etcd;
-use crate::watch::with_frames;
+use crate::watch::{Converted, with_frames};
 
 /// Large messages that are parsed at once. A parsed message can take many times the memory of its text.
 const LARGE_PARSERS: usize = 2;
@@ -216,10 +216,11 @@ impl Gateway {
     /// Serves and counts a gRPC call, as the client port does for one from the network.
     async fn call(&self, request: Request) -> http::Response<CountedResponse> {
         let call = self.context.traffic.begin(&request);
-        let request = count_request(request, call.as_ref()).map(Body::new);
+        let mut request = count_request(request, call.as_ref()).map(Body::new);
         let Ok(response) = if request.uri().path().starts_with(KV_PATH) {
             serve_kv(KvService(self.context.clone()), request).await
         } else {
+            request.extensions_mut().insert(Converted);
             self.services.clone().oneshot(request).await.map(|response| response.map(tonic::body::Body::new))
         };
         let response = with_frames(too_large_as_etcd(response));

@@ -75,9 +75,6 @@ impl Responses {
     ) -> Result<Self, Status> {
         check_status(response.headers())?;
         let watch = response.extensions().get::<StreamHandle>().cloned();
-        if let Some(watch) = &watch {
-            watch.mark_converted();
-        }
         Ok(Self { body: response.into_body(), kind, unread: BytesMut::new(), message: None, watch })
     }
 

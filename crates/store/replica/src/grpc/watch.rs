@@ -12,7 +12,7 @@ use crate::context::Context;
 use crate::rpc::Reply;
 use crate::rpc::deadline::requires_leader;
 use crate::rpc::size_limit::too_large_in_stream;
-use crate::watch::{EmptyStream, stream_response};
+use crate::watch::{Converted, EmptyStream, stream_response};
 
 /// Handles `etcdserverpb.Watch`.
 #[derive(Clone)]
@@ -27,7 +27,8 @@ impl Watch for WatchService {
         self.0.serving(&deadline).await?;
         let required = requires_leader(request.metadata());
         let caller = Caller::of(&request);
+        let converted = request.extensions().get::<Converted>().copied();
         let requests = request.into_inner().map_err(too_large_in_stream);
-        Ok(stream_response(self.0.serve_watches(caller, requests, required)))
+        Ok(stream_response(self.0.serve_watches(caller, requests, required, converted)))
     }
 }

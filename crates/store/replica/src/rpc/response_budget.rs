@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use axum::body::Bytes;
 use consensus::{Workers, blocking};
@@ -46,6 +46,8 @@ struct Pool {
     bytes: u64,
     /// The bytes that each caller holds.
     held: Mutex<BTreeMap<Flow, u64>>,
+    /// A caller's responses wait one at a time, or its small ones would take every release before a larger one fits.
+    turns: Mutex<BTreeMap<Flow, Weak<tokio::sync::Mutex<()>>>>,
     released: Notify,
 }
 
@@ -75,7 +77,22 @@ impl Pool {
         Some(Share { pool: self.clone(), caller, bytes })
     }
 
+    fn turn_of(&self, caller: Flow) -> Arc<tokio::sync::Mutex<()>> {
+        let mut turns = self.turns.lock();
+        turns.retain(|_, turn| turn.strong_count() > 0);
+        let turn = turns.get(&caller).and_then(Weak::upgrade).unwrap_or_default();
+        turns.insert(caller, Arc::downgrade(&turn));
+        turn
+    }
+
+    fn may_go_outside(&self, bytes: u64) -> bool {
+        bytes > self.bytes / OUTSIDE_DIVISOR
+    }
+
     async fn take(self: &Arc<Self>, caller: Flow, bytes: u64) -> Share {
+        // A very large response may never fit, so the others do not wait behind it.
+        let _turn =
+            if self.may_go_outside(bytes) { None } else { Some(self.turn_of(caller).lock_owned().await) };
         loop {
             let mut released = pin!(self.released.notified());
             released.as_mut().enable();
@@ -100,7 +117,12 @@ impl Drop for Share {
 
 impl ResponseBudget {
     pub(crate) fn new(bytes: u64, workers: Arc<dyn Workers>) -> Self {
-        let pool = Arc::new(Pool { bytes, held: Mutex::default(), released: Notify::new() });
+        let pool = Arc::new(Pool {
+            bytes,
+            held: Mutex::default(),
+            turns: Mutex::default(),
+            released: Notify::new(),
+        });
         Self { pool, outside: Gate::new(1, 0), workers }
     }
 
@@ -113,7 +135,7 @@ impl ResponseBudget {
     ) -> Result<BudgetPermit, Status> {
         // Give up before the client's deadline, so that it receives the error.
         let timeout = deadline.timeout.mul_f32(0.9);
-        let may_go_outside = bytes > self.pool.bytes / OUTSIDE_DIVISOR;
+        let may_go_outside = self.pool.may_go_outside(bytes);
         let share: Arc<dyn Send + Sync> = tokio::select! {
             biased;
             share = self.pool.take(caller, bytes) => Arc::new(share),
@@ -200,6 +222,18 @@ mod tests {
             counts.push(unread.len() - before);
         }
         assert_eq!(counts, [192, 48, 12]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn small_responses_do_not_pass_an_earlier_larger_one_of_their_caller() {
+        let budget = ResponseBudget::new(256 * MIB, Arc::new(Threads));
+        let take = |bytes| budget.take(Flow::of("caller"), bytes, &DEADLINE);
+        let (_held, released) = (take(188 * MIB).await.unwrap(), take(2 * MIB).await.unwrap());
+        let mut larger = pin!(take(4 * MIB));
+        assert!(larger.as_mut().now_or_never().is_none());
+        assert!(take(MIB).now_or_never().is_none(), "it would fit");
+        drop(released);
+        assert!(larger.await.is_ok());
     }
 
     /// A body that notes which thread asked it for its content.

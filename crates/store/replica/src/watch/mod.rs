@@ -49,5 +49,4 @@ pub(crate) use responses::StreamHandle;
 pub(crate) use rights::Unrestricted;
 pub(crate) use rights::WatchRights;
 pub use stream::Headers;
-pub(crate) use stream::StreamEnv;
-pub(crate) use stream::serve_filtered;
+pub(crate) use stream::{Converted, StreamEnv, serve_filtered};

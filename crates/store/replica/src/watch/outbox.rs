@@ -206,10 +206,6 @@ impl Shared {
     pub(super) fn take_ending(&self) -> Option<Status> {
         self.ending.lock().take()
     }
-
-    pub(super) fn mark_converted(&self) {
-        self.is_converted.store(true, Ordering::Relaxed);
-    }
 }
 
 /// A reserved entry in a stream's queue.
@@ -255,6 +251,10 @@ impl Outbox {
     /// True if no more events can be queued.
     pub(super) fn is_full(&self) -> bool {
         self.shared.bytes.load(Ordering::Relaxed) >= QUEUE_BYTES
+    }
+
+    pub(super) fn mark_converted(&self) {
+        self.shared.is_converted.store(true, Ordering::Relaxed);
     }
 
     /// True if the stream makes its own copy of each response.

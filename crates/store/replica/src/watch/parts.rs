@@ -22,7 +22,7 @@ use super::outbox::{Part, Parts, WatchSpec};
 use super::step::Step;
 use super::stream::StreamEnv;
 
-/// Events that are read from the history at a time. About as many of the smallest fit into a part.
+/// The most events that are read from the history at a time. About as many of the smallest fit into a part.
 const READ_EVENTS: usize = 256;
 /// Its code is `UNAVAILABLE`, after which etcd's clients resume their watches.
 pub(super) const COMPACTED: &str = "metastore: a revision was compacted while this watch stream received it; resume \
@@ -46,6 +46,7 @@ pub(super) fn split(
         spec,
         revision,
         position: 0,
+        read_events: READ_EVENTS,
         events_left: step.events.len(),
         bytes_left: head.encoded_len() + step.encoded_len(unloaded),
         head,
@@ -67,6 +68,8 @@ struct Cursor {
     revision: Revision,
     /// The position of the next event among all events of the revision.
     position: usize,
+    /// How many events to read next. It follows the size of the parts, so that few events are built in vain.
+    read_events: usize,
     events_left: usize,
     /// What the message still lacks, unless it is sent in fragments.
     bytes_left: usize,
@@ -81,6 +84,7 @@ impl Cursor {
             // Many events may belong to other ranges.
             tokio::task::coop::consume_budget().await;
             let (step, unloaded) = self.read()?;
+            self.read_events = READ_EVENTS.min(2 * step.groups);
             if step.bytes > FREE_BYTES && share.is_none() {
                 let bytes = step.bytes;
                 // No share covers the event while this waits.
@@ -119,7 +123,7 @@ impl Cursor {
     /// Selects the next events that need no share together, or else one event.
     fn read(&self) -> Result<(Step, Unloaded), Status> {
         let mut unloaded = Unloaded::default();
-        let positions = self.position..self.position + READ_EVENTS;
+        let positions = self.position..self.position + self.read_events;
         let events = self.history.events_in_memory(self.revision, positions, &mut unloaded);
         let events = events.ok().filter(|events| !events.is_empty()).ok_or_else(compacted)?;
         Ok((Step::select(events.chunks(1), &self.spec, &unloaded, FREE_BYTES), unloaded))

@@ -126,11 +126,6 @@ impl StreamHandle {
         self.0.lock().on_eviction.push(Box::new(action));
     }
 
-    /// Declares that the consumer converts each response, so that no other stream's share covers it.
-    pub(crate) fn mark_converted(&self) {
-        self.0.lock().shared.mark_converted();
-    }
-
     /// Records that the client has read a part of a response that the consumer holds.
     pub(crate) fn note_progress(&self) {
         self.0.lock().shared.account.note_progress();

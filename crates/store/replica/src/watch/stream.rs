@@ -62,6 +62,10 @@ impl Headers {
     }
 }
 
+/// A request extension: the consumer converts each response as a whole, so no other stream's share covers its copy.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Converted;
+
 /// The parts of a replica that a watch stream uses.
 #[derive(Clone)]
 pub(crate) struct StreamEnv {
@@ -73,6 +77,8 @@ pub(crate) struct StreamEnv {
     pub rights: Arc<dyn WatchRights>,
     /// Builds the response headers.
     pub headers: Headers,
+    /// Set for a stream of the JSON gateway.
+    pub converted: Option<Converted>,
     /// True while a leader with a quorum responds.
     pub has_leader: watch::Receiver<bool>,
     /// Time without a leader after which a stream that requires one is ended.
@@ -94,6 +100,9 @@ pub(crate) fn serve_filtered(
     require_leader: bool,
 ) -> Responses {
     let (outbox, responses) = Outbox::new(env.headers.clone());
+    if env.converted.is_some() {
+        outbox.mark_converted();
+    }
     let wake = Arc::new(Notify::new());
     let stream = env.hub.open(outbox.clone(), wake.clone(), env.rights.clone());
     let control = Control {

@@ -119,6 +119,7 @@ impl Fixture {
             hub,
             history: store.clone(),
             headers,
+            converted: None,
             has_leader,
             leader_patience: Duration::from_millis(50),
             progress_interval: Duration::from_secs(600),

@@ -193,7 +193,7 @@ impl WaitQueues {
         let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         // The request stream stays open, so the watch lasts until the responses are dropped.
         let requests = stream::iter([Ok(create)]).chain(stream::pending());
-        self.context.serve_watches(call.caller.clone(), requests.boxed(), false)
+        self.context.serve_watches(call.caller.clone(), requests.boxed(), false, None)
     }
 
     /// Applies `change` in a transaction whose precondition is that `key` still has the create revision `revision`.
