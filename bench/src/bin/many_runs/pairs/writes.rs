@@ -1,7 +1,7 @@
 //! Compares a put and a submission with those of the baseline build, in two secured clusters of the same size.
 //!
 //! The target allows a difference of 5%, which is less than the speed of a machine drifts. So this comparison has more and
-//! shorter rounds than the others, and the builds take turns in going first.
+//! shorter rounds than the others.
 
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
@@ -21,7 +21,7 @@ const PUTS: usize = 6_000;
 const KEYS: usize = 10_000;
 const VALUE: &[u8] = &[b'x'; 256];
 const CHANNELS_PER_REPLICA: usize = 3;
-const SUBMISSIONS: usize = 600;
+const SUBMISSIONS: usize = 1_000;
 
 pub(super) async fn measure(inputs: &Inputs<'_>) -> Result<()> {
     let baseline_bin = inputs.baseline.context("pass --baseline")?;
@@ -49,13 +49,9 @@ async fn take_turns<T>(
     cost(ours).await?;
     cost(baseline).await?;
     let mut pairs = Pairs::default();
-    for round in 0..rounds {
-        if round.is_multiple_of(2) {
-            pairs.push(cost(ours).await?, cost(baseline).await?);
-        } else {
-            let of_baseline = cost(baseline).await?;
-            pairs.push(cost(ours).await?, of_baseline);
-        }
+    // The order never changes, so that each cluster has rested equally long. One that is measured twice in a row seems cheaper.
+    for _ in 0..rounds {
+        pairs.push(cost(ours).await?, cost(baseline).await?);
     }
     Ok(pairs)
 }
