@@ -139,7 +139,9 @@ async fn every_replica_responds_like_a_dispatcher_while_it_has_a_quorum() {
     assert!(admitted.len() >= 32, "a replica admits 32 status requests at a time");
     admitted.into_iter().for_each(|response| assert_error(response, 503, "the metastore is unavailable"));
     assert_eq!(cluster.get("/icp/lib/1.0.0?stale=true").await.body["status"], "LOST");
-    OwnFaults::default().assert_none(&logs_in(cluster.dir.path()));
+    let faults = OwnFaults::default();
+    faults.injects(r#"resource="/run-async/a%2Fbad""#);
+    faults.assert_none(&logs_in(cluster.dir.path()));
 }
 
 /// Creates a package, a run that fails and a run that waits for slots.
