@@ -13,6 +13,7 @@ use records::{
     JobId, TriggerId,
     record::{JobState, Phase, RunResult},
 };
+use tokio::sync::Notify;
 
 use super::{
     print_status,
@@ -22,6 +23,10 @@ use crate::commands::jobs::{
     logs,
     report::{Cause, Headline},
 };
+
+/// How long `--follow` watches only the job's output. A second watch of every step of the start would compete with that
+/// start for the CPU, and has nothing to report yet.
+const REPORT_AFTER: Duration = Duration::from_millis(200);
 
 /// Waits with progress on stderr, then prints the run's status. Returns the exit code of the job's end.
 pub(crate) async fn wait(
@@ -49,8 +54,11 @@ pub(crate) async fn wait(
 /// Waits while it copies the job's output. The verdict goes to stderr, because stdout is the job's.
 pub(crate) async fn follow(globals: &Globals, trigger: &TriggerId) -> CommandResult {
     let id = globals.client().job_id(trigger).await?;
+    let output_ended = Notify::new();
     let output = async {
-        match logs::attach(globals, &id).await {
+        let copied = logs::attach(globals, &id).await;
+        output_ended.notify_one();
+        match copied {
             // The exit code is the job's, even if some of its output is missing.
             Err(failure) if failure.code != PIPE_CLOSED => {
                 eprintln!("warning: the job's output is incomplete: {}", show::plain(&failure.to_string()));
@@ -59,7 +67,11 @@ pub(crate) async fn follow(globals: &Globals, trigger: &TriggerId) -> CommandRes
             copied => copied,
         }
     };
-    let ((code, report), ()) = tokio::try_join!(job_end(globals, trigger, &id, None, Events::Waits), output)?;
+    let end = async {
+        let _ = tokio::time::timeout(REPORT_AFTER, output_ended.notified()).await;
+        job_end(globals, trigger, &id, None, Events::Waits).await
+    };
+    let ((code, report), ()) = tokio::try_join!(end, output)?;
     eprintln!("{}", Headline::of(&report));
     if code == JOB_FAILED {
         point_to_describe(trigger);
