@@ -4,9 +4,12 @@
 //! while the package could neither be applied again nor get new copies. So no removal starts under such a pin.
 //! Releases up to 0.6.0 did start one, which [`cancel_removal`] takes back.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use kv_client::TypedKey as _;
+use kv_types::KeyRange;
+use kv_types::limits::MAX_TXN_OPS;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -15,6 +18,7 @@ use crate::keys::{PinKey, below};
 use crate::names::{JobId, PackageId};
 use crate::ownership::Actor;
 use crate::plan::{Plan, TxnBuilder};
+use crate::reader::{Reader, snapshot_and};
 use crate::record::{Package, PackageState, Pin, Schedule};
 use crate::rejection::{Class, Rejection};
 use crate::view::View;
@@ -125,6 +129,22 @@ fn holder_pins(package: &PackageId) -> String {
 /// Returns the schedules and deployments that hold a package. Scope: its pins.
 pub fn held_by(view: &View, package: &PackageId) -> Result<Vec<PackageHolder>, Rejection> {
     Ok(Pins::under(view, &holder_pins(package))?.held_by)
+}
+
+/// Reads [`held_by`] of each package, without the pins of jobs. Two packages may be read at different revisions.
+pub async fn read_holders<R: Reader>(
+    reader: &R,
+    packages: &[PackageId],
+) -> Result<BTreeMap<PackageId, Vec<PackageHolder>>, R::Error> {
+    let mut holders = BTreeMap::new();
+    for packages in packages.chunks(MAX_TXN_OPS) {
+        let ranges: Vec<_> = packages.iter().map(|package| KeyRange::prefix(holder_pins(package))).collect();
+        let view = View::from(snapshot_and(reader, &ranges, Vec::new()).await?.0);
+        for package in packages {
+            holders.insert(package.clone(), held_by(&view, package)?);
+        }
+    }
+    Ok(holders)
 }
 
 /// Returns a transaction that requires that no schedule or deployment holds the package, or `None` if one does.

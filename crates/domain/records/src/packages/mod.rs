@@ -47,7 +47,7 @@ pub use copies::{CopyReport, corrupt, disk_full, draining, drains, dropped, fail
 pub use drained::{NeededCopies, needed_copies_by_node};
 pub use finish::finish;
 pub(crate) use held::resembles_deployment;
-pub use held::{HolderKind, PackageHolder, cancel_removal, held_by};
+pub use held::{HolderKind, PackageHolder, cancel_removal, held_by, read_holders};
 pub use jars::{AddJar, add_jar, delete_jar, jars};
 pub use lost::{coordinator_lost, dead_copy, is_stranded, sweep_private, take_over};
 pub use notices::{

@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use kv_client::{MemKv, Revisioned, Selection as _, Snapshot, TypedKey as _, WatchBatch};
 use kv_types::{Event, EventKind, Op, OpReply, Txn, TxnReply};
 use records::jobs::{self, Cancel};
-use records::keys::{JobKey, RunKey, RunOwnerKey, RunTokenKey};
+use records::keys::{JobKey, PinKey, RunKey, RunOwnerKey, RunTokenKey};
 use records::live::{self, LiveWork};
+use records::packages::{PackageHolder, read_holders};
 use records::record::{Engine, JobState, PackageRef, RunResult};
 use records::runs::{self, Advance, Advanced};
 use records::{Class, Failure, Reader, Scope, View};
@@ -312,4 +313,28 @@ async fn counts_and_the_load_of_nodes_need_no_waiting_job() {
     assert_eq!(live::count_work(&reader).await.unwrap(), scanned);
     assert_eq!(cached_jobs(&live::load_hosted(&reader).await.unwrap()), [key(2), key(3)]);
     assert_eq!(reader.jobs_read.into_inner(), 2);
+}
+
+#[tokio::test]
+async fn the_holders_of_a_package_are_read_without_the_pins_of_jobs() {
+    /// Fails on any key but the pin of the deployment.
+    struct OnlyHolders<'a>(&'a MemKv);
+
+    impl Reader for OnlyHolders<'_> {
+        type Error = Failure;
+
+        async fn read_txn(&self, txn: Txn) -> Result<Revisioned<TxnReply>, Failure> {
+            let reply = self.0.apply_txn(&txn)?;
+            assert!(matches!(&reply.value.replies[..], [OpReply::Range(pins)] if pins.kvs.len() == 1));
+            Ok(reply)
+        }
+    }
+
+    let cluster = Cluster::new();
+    (1..4).for_each(|number| cluster.admit(u128::MAX - number));
+    let package = &cluster.package.id;
+    let pin = r#"{"v":1,"op":"x","trigger":"web"}"#;
+    cluster.write(Op::put(PinKey::new(package, &job(1)).encode(), pin));
+    let holders = read_holders(&OnlyHolders(&cluster.world.kv), std::slice::from_ref(package)).await.unwrap();
+    assert_eq!(PackageHolder::list(&holders[package]), "deployment web");
 }

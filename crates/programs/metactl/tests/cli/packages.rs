@@ -212,6 +212,10 @@ async fn a_schedule_is_named_as_a_holder_and_its_release_works_after_a_clean_up(
         cluster.json("icp refs lib:1.0").await["heldBy"],
         json!([{ "kind": "schedule", "name": "nightly" }])
     );
+    for source in [String::new(), format!("--dispatcher {} ", cluster.url())] {
+        let listed = cluster.json(&format!("{source}icp list lib:")).await;
+        assert_eq!(listed[0]["heldBy"], json!([{ "kind": "schedule", "name": "nightly" }]), "{source}");
+    }
     stop_all(cluster, nodes).await;
 }
 

@@ -8,7 +8,7 @@ use std::{
 use futures_util::{StreamExt as _, stream};
 use records::{
     PackageId, View,
-    packages::{NodePackage, PackageStatus, packages},
+    packages::{NodePackage, PackageStatus, packages_without_pins},
 };
 use reqwest::Method;
 use rest_types::NodePackages;
@@ -36,13 +36,13 @@ pub struct Copies {
 type Drift = BTreeMap<[String; 3], String>;
 
 impl Client<'_> {
-    /// Returns the copies of every readable package. Scope: [`records::Scope::packages`].
+    /// Returns the copies of every readable package. Scope: [`records::Scope::packages_without_pins`].
     pub async fn copies(
         self,
         view: &View,
         timeout: Duration,
     ) -> Result<BTreeMap<PackageId, Copies>, Failure> {
-        let mut packages = packages(view)?;
+        let mut packages = packages_without_pins(view)?;
         self.check_disks(&mut packages, timeout).await;
         packages.iter().map(|it| Ok((PackageId::new(&it.name, &it.version)?, count(it)))).collect()
     }

@@ -5,6 +5,7 @@ mod coordinator_watch;
 mod copies;
 mod create;
 mod files;
+mod holders;
 mod local;
 mod modes;
 mod owner;

@@ -9,8 +9,8 @@ use records::{
     nodes::live_nodes,
     ownership::Owned as _,
     packages::{
-        PackageHolder, PackageStatus, Preview, Refs, Remove, held_by, package_status, preview, ready_package,
-        refs, versions_status,
+        PackageHolder, PackageStatus, Preview, Refs, Remove, package_status, preview, ready_package, refs,
+        versions_status,
     },
     record::{Manifest, Package, PackageOrigin},
 };
@@ -55,18 +55,20 @@ pub struct PackageSummary {
 impl Client<'_> {
     /// Returns every readable package.
     pub async fn packages(self) -> Result<Vec<PackageSummary>, Failure> {
-        let view = self.load_to_list(Scope::packages()).await?;
+        let view = self.load_to_list(Scope::packages_without_pins()).await?;
         if live_nodes(&view)?.is_empty()
             && let Some(advice) = self.freeze_advice().await
         {
             eprintln!("note: packages show as LOST until a node registers; {advice}");
         }
         let (found, mut rows) = (self.copies(&view, DISK_TIMEOUT).await?, Vec::new());
+        let ids: Vec<PackageId> = found.keys().cloned().collect();
+        let mut holders = self.read(async |source| source.holders(&ids).await).await?;
         for (PackageKey { package: id }, package) in view.all::<PackageKey>()? {
             let Some(copies) = found.get(&id) else { continue };
             rows.push(PackageSummary {
                 usage_count: view.count(&below(UseKey::PREFIX, &id))?,
-                held_by: held_by(&view, &id)?,
+                held_by: holders.remove(&id).unwrap_or_default(),
                 name: id.name,
                 version: id.version,
                 status: copies.status,
