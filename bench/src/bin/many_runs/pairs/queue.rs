@@ -18,8 +18,9 @@ const SCALE: usize = 100;
 /// The waiting runs that the list finds in both clusters. They are spread evenly over the queue.
 const LABELLED_RUNS: usize = 10;
 const LIST: &str = "/run-async?order=newest&label=urgent=yes&limit=100";
-const LISTS: usize = 30;
-const COMMANDS: usize = 8;
+// A sample takes about a second, because a cluster with a long queue has background work in bursts of a few hundred ms.
+const LISTS: usize = 1000;
+const COMMANDS: usize = 200;
 
 pub(super) async fn measure(inputs: &Inputs<'_>) -> Result<()> {
     let (small, large) = (start(inputs.bin, 1).await?, start(inputs.bin, SCALE).await?);
