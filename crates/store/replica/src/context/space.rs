@@ -226,8 +226,8 @@ impl Context {
         };
         let Ok(verdict) = verdict else {
             let serving = self.status.borrow().serving;
-            let has_leader = serving && *self.has_leader.borrow();
-            return Err(if has_leader { deadline.expired() } else { not_sent(NotSent::NoLeader) });
+            let has_leader = *self.has_leader.borrow();
+            return Err(if serving && has_leader { deadline.expired() } else { not_sent(NotSent::NoLeader) });
         };
         match verdict? {
             Verdict::Admitted => Ok(permit),
