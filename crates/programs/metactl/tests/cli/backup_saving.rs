@@ -129,9 +129,13 @@ async fn an_interrupted_save_leaves_no_backup_and_a_package_removal_restarts_the
 
     // If the package is removed during its download, the save starts again with a new snapshot.
     let child = spawn(&cluster, &save);
-    let mut download = next_request(&dispatcher).await;
+    let mut batch = next_request(&dispatcher).await;
     assert_eq!(cluster.ctl("icp remove lib:1.0 --wait").await.code, 0);
-    download.write_all(b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n").await.unwrap();
+    // After a batch has failed, the save requests its first file alone.
+    let not_found = b"HTTP/1.1 404 Not Found\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
+    batch.write_all(not_found).await.unwrap();
+    let mut file = next_request(&dispatcher).await;
+    file.write_all(not_found).await.unwrap();
     let output = timeout(TIMEOUT, child.wait_with_output()).await.unwrap().unwrap();
     let err = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.success() && err.contains("lib:1.0 was removed during the backup"), "{err}");
