@@ -109,6 +109,8 @@ async fn no_status_is_stale_under_faults_and_with_reused_trigger_ids() {
 /// Injects one fault at a time. Every six faults, each kind of process has been killed and frozen.
 fn inject_faults(cluster: &mut Cluster, rng: &mut StdRng) {
     cluster.faults().injects_outage();
+    // A fault outlasts the short retention, so a dispatcher may use a lease that has expired, and then retries.
+    cluster.faults().injects("requested lease not found");
     let victims = [Victim::Leader, Victim::Follower, Victim::Dispatcher];
     let mut deck = victims.map(|victim| [(victim, Fault::Kill), (victim, Fault::Freeze)]).concat();
     for round in 0..testkit::rounds(deck.len()).max(deck.len()) {
