@@ -31,6 +31,7 @@
 #[cfg(not(target_os = "linux"))]
 compile_error!("Metastore needs Linux: on macOS or Windows, build and run it in a virtual machine");
 
+mod capture;
 pub mod cgroup;
 pub mod control;
 pub mod copies;
@@ -51,14 +52,12 @@ pub mod tree;
 use std::ffi::OsString;
 use std::fs::File;
 use std::io;
-use std::io::Read;
 use std::os::fd::{AsFd, OwnedFd};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::mpsc;
-use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
+use capture::Capture;
 use cgroup::Group;
 use control::{Boottime, CONTROL_ENV, Order};
 use deadline::Deadline;
@@ -74,14 +73,11 @@ use tree::JOB_MARK;
 
 /// How long to keep killing leftover processes before giving up.
 pub const TAKE_OVER_WITHIN: Duration = Duration::from_secs(20);
-/// How long the guard waits for remaining output after the last process has exited. The pipe stays open only if its
-/// descriptor was passed to a process outside the tree.
-const OUTPUT_GRACE: Duration = Duration::from_secs(2);
 /// Pause between two rounds of killing.
 const KILL_PAUSE: Duration = Duration::from_millis(5);
 
 /// Removes from the pending output what can be written, and returns it with secrets masked. The flag marks the stream's end.
-pub type Mask = Box<dyn Fn(&mut Vec<u8>, bool) -> Vec<u8>>;
+pub type Mask = Box<dyn Fn(&mut Vec<u8>, bool) -> Vec<u8> + Send + Sync>;
 /// Creates the mask that [`extras::Extras::hidden`] describes.
 pub type NewMask = fn(&str) -> Mask;
 
@@ -190,7 +186,7 @@ struct Running {
     events: Events,
     deadline: Deadline,
     memory: MemoryWatch,
-    output_done: Receiver<()>,
+    output: Capture,
 }
 
 /// Returns true if this process has a single thread. Init inherits only the forking thread, so a lock that another
@@ -211,7 +207,7 @@ fn start(
         rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC)
             .map_err(|e| format!("failed to create a pipe: {e}"))
     };
-    let (out, err, report, alive) = (pipe()?, pipe()?, pipe()?, pipe()?);
+    let (out, err, report, alive, running) = (pipe()?, pipe()?, pipe()?, pipe()?, pipe()?);
     let ends = init::Ends { stdout: out.1, stderr: err.1, report: report.1, alive: alive.0 };
     let name = format!("{}-{}-{}", spec.job, spec.attempt, spec.epoch);
     let group = Group::with_cpus(&name, spec.limits, extras::cpu_millis());
@@ -228,36 +224,11 @@ fn start(
         kill_all(init, &group);
         format!("failed to watch the program: {e}")
     })?;
-    let (done, output_done) = mpsc::channel();
-    for (name, from, note) in [("stdout", out.0, None), ("stderr", err.0, Some(failed))] {
-        let (dir, limit, done) = (dir.clone(), spec.stream_limit_bytes, done.clone());
-        std::thread::spawn(move || {
-            // Here and not in the main thread, which must not wait for the disk.
-            if let Some(failed) = note {
-                let _ = dir.note_guard(isolation, &failed);
-            }
-            capture(dir.path(), name, limit, from, &new_mask(&extras::hidden()));
-            drop(done);
-        });
-    }
-    Ok(Running { init, group, report: report.0, _alive: alive.1, events, deadline, memory, output_done })
-}
-
-fn capture(dir: &Path, name: &str, limit: u64, from: OwnedFd, mask: &Mask) {
-    let mut from = File::from(from);
-    let mut log = logs::LogWriter::open(dir, name, limit);
-    let (mut buffer, mut pending) = (vec![0; 64 * 1024], Vec::new());
-    loop {
-        match from.read(&mut buffer) {
-            Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
-            Ok(0) | Err(_) => return log.write(&mask(&mut pending, true)),
-            // On a full disk the output is dropped, so that the program never blocks on a write.
-            Ok(n) => {
-                pending.extend_from_slice(&buffer[..n]);
-                log.write(&mask(&mut pending, false));
-            }
-        }
-    }
+    let noted = dir.clone();
+    // Not in the main thread, which must not wait for the disk.
+    let note = move || drop(noted.note_guard(isolation, &failed));
+    let output = Capture::start(dir, spec.stream_limit_bytes, [out.0, err.0], running, new_mask, note);
+    Ok(Running { init, group, report: report.0, _alive: alive.1, events, deadline, memory, output })
 }
 
 impl Running {
@@ -295,8 +266,7 @@ impl Running {
             let _ = dir.note_exceeded_memory();
         }
         let report = InitReport::read(self.report);
-        // Each output thread drops its sender when it finishes.
-        let _ = self.output_done.recv_timeout(OUTPUT_GRACE);
+        self.output.finish();
         let mut usage = self.group.usage();
         // Init reaps the program. If it was killed first, the kernel has not added the program's figures to its own.
         let reaped = sys::usage_of_children().filter(|_| report != InitReport::Killed);

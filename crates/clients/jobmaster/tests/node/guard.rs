@@ -14,9 +14,11 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use job_guard::control::{Boottime, Order};
+use job_guard::extras::Extras;
 use job_guard::logs;
 use job_guard::spec::{ATTEMPT_VERSION, AttemptDir, Cause, ExitRecord, Isolation, Limits, Spec};
 use job_guard::tree::{JOB_MARK, MARK, children, kill_marked};
+use rustix::fs::{CWD, FileType, Mode, mknodat};
 use rustix::process::{Pid, Signal, kill_process};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -52,14 +54,15 @@ fn attempt(script: &str, isolation: Isolation) -> Attempt {
     Attempt { _tmp: tmp, dir }
 }
 
-/// Starts a guard whose deadline is `ttl` from now.
+/// Returns the command of a guard whose deadline is `ttl` from now.
+fn command(attempt: &Attempt, ttl: Duration) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_jobmaster-guard"));
+    command.arg(attempt.dir.path()).arg(Boottime::now().plus(ttl).as_ns().to_string()).stdin(Stdio::piped());
+    command
+}
+
 fn start(attempt: &Attempt, ttl: Duration) -> Child {
-    Command::new(env!("CARGO_BIN_EXE_jobmaster-guard"))
-        .arg(attempt.dir.path())
-        .arg(Boottime::now().plus(ttl).as_ns().to_string())
-        .stdin(Stdio::piped())
-        .spawn()
-        .unwrap()
+    command(attempt, ttl).spawn().unwrap()
 }
 
 fn last_line(attempt: &Attempt, stream: &str) -> String {
@@ -335,6 +338,37 @@ fn output_over_the_limit_keeps_its_first_and_last_lines() {
     let (offset, max_bytes) = (0, 10);
     let head = logs::read(attempt.dir.path(), "stdout", offset, max_bytes).unwrap();
     assert!(head.bytes.starts_with(b"line 0\n"));
+}
+
+/// A FIFO in place of the guard's note blocks the thread that stores stderr, as a slow disk does.
+#[test]
+fn the_exit_is_recorded_only_after_the_output_however_slow_the_disk_is() {
+    let attempt = attempt("echo err >&2; touch ended; exit 3", Isolation::Namespace);
+    let note = attempt.dir.path().join("guard.json.tmp");
+    mknodat(CWD, &note, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).unwrap();
+    let mut guard = KillOnDrop(start(&attempt, TIMEOUT));
+    until("the program's end", || attempt.dir.current_dir().join("ended").exists());
+    std::thread::sleep(Duration::from_secs(3));
+    let _reader = fs::File::options().read(true).write(true).open(&note).unwrap();
+    assert_eq!(wait_for_exit(&mut guard.0, &attempt).code, Some(3));
+    assert_eq!(last_line(&attempt, "stderr"), "err");
+}
+
+/// The output ends with what may be the start of a secret, which the mask holds back until the stream ends.
+#[test]
+fn the_output_ends_with_the_attempt_although_another_process_holds_its_pipe() {
+    let script = "echo $$ > pid.tmp; mv pid.tmp pid; until [ -e go ]; do sleep 0.05; done; printf 'open ses'";
+    let attempt = attempt(script, Isolation::Subreaper);
+    let hidden = serde_json::json!({ "secrets": [["key", hex::encode("sesame")]], "echoes": [] });
+    let extras = Extras { hidden: hidden.to_string(), ..Extras::default() };
+    let mut guard = KillOnDrop(command(&attempt, TIMEOUT).envs(extras.variables()).spawn().unwrap());
+    let pid_file = attempt.dir.current_dir().join("pid");
+    until("the program's start", || pid_file.exists());
+    let pid = fs::read_to_string(pid_file).unwrap();
+    let _writer = fs::File::options().write(true).open(format!("/proc/{}/fd/1", pid.trim())).unwrap();
+    fs::write(attempt.dir.current_dir().join("go"), "").unwrap();
+    assert!(wait_for_exit(&mut guard.0, &attempt).is_success());
+    assert_eq!(last_line(&attempt, "stdout"), "open ses");
 }
 
 /// Returns the total size of the files of one output stream.
