@@ -21,6 +21,7 @@ mod tests;
 mod watches;
 mod witness;
 
+#[cfg(feature = "sim")]
 pub(crate) use self::exactly_once::LOCK_QUEUES;
 pub use self::exactly_once::{Matching, Recorded};
 pub use self::final_state::{FinalState, final_state};

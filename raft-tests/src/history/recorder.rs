@@ -126,21 +126,25 @@ impl Recorder {
     }
 
     /// Records a request to the run API, after it has completed or was abandoned.
+    #[cfg(feature = "sim")]
     pub(crate) fn record_run(&self, operation: RunOperation) {
         self.history.lock().runs.push(operation);
     }
 
     /// Records an event of a job's process.
+    #[cfg(feature = "sim")]
     pub(crate) fn record_job(&self, event: JobEvent) {
         self.history.lock().jobs.push(event);
     }
 
     /// Records an observation of a package.
+    #[cfg(feature = "sim")]
     pub(crate) fn record_package(&self, observation: PackageObservation) {
         self.history.lock().packages.push(observation);
     }
 
     /// Records a maintenance or cluster response.
+    #[cfg(feature = "sim")]
     pub(crate) fn member_response(&self, response: MemberResponse) {
         self.history.lock().member_responses.push(response);
     }

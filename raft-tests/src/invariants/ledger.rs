@@ -37,6 +37,7 @@ impl Ledger {
         self.entries.get(usize::try_from(index.checked_sub(1)?).ok()?)?.0
     }
 
+    #[cfg(feature = "sim")]
     pub(crate) fn committed_at(&self, index: u64) -> Option<Duration> {
         self.entries.get(usize::try_from(index.checked_sub(1)?).ok()?).map(|(_, at)| *at)
     }

@@ -127,6 +127,7 @@ impl Invariants {
     }
 
     /// Returns the virtual time of the first step in which a replica had committed this index.
+    #[cfg(feature = "sim")]
     pub(crate) fn committed_at(&self, index: u64) -> Option<Duration> {
         self.ledger.committed_at(index)
     }
