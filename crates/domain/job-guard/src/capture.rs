@@ -44,7 +44,7 @@ impl Capture {
     }
 
     /// Waits until all output is stored. Call it once the attempt has no process left. It has no time limit, because the
-    /// exit record promises readers that the output is complete.
+    /// node takes the output as complete when the guard exits.
     pub(crate) fn finish(self) {
         drop(self.running);
         for thread in self.threads {

@@ -20,8 +20,8 @@
 //!   environment: at once by the node, or else when the node starts again.
 //! * Before a later attempt starts, the processes that earlier attempts left on this host are found by the job's marker
 //!   and killed (`earlier_attempts`).
-//! * The guard holds a lock (flock) on the attempt's directory, and durably records how the attempt ended before it
-//!   exits.
+//! * The guard holds a lock (flock) on the attempt's directory, and durably records how the attempt ended. It exits
+//!   once it has also stored all output.
 //!
 //! The guard has no async runtime, and sleeps between events. It is single-threaded until init exists. Then other threads
 //! write to the disk, which may block them, and one samples the memory if no control group limits it.
@@ -109,7 +109,7 @@ fn guard(dir: PathBuf, deadline: Boottime, new_mask: NewMask) -> Result<(), Stri
     let cleared = clear_host(&dir, &spec, deadline);
     let started_at = Boottime::now();
     let record = |cause, report: &InitReport| ExitRecord::new(&spec, cause, report, started_at);
-    let mut usage = Usage::default();
+    let (mut usage, mut output) = (Usage::default(), None);
     let end = match cleared {
         Err(reason) => record(Cause::NotStarted, &InitReport::NotStarted(reason)),
         Ok(Scan::Ended(cause)) => record(cause, &InitReport::Killed),
@@ -122,7 +122,8 @@ fn guard(dir: PathBuf, deadline: Boottime, new_mask: NewMask) -> Result<(), Stri
             record(Cause::ParentGone, &InitReport::Killed)
         }
         Ok(Scan::Clear(deadline, orders)) => match start(&dir, &spec, deadline, orders, new_mask) {
-            Ok(running) => {
+            Ok((running, capture)) => {
+                output = Some(capture);
                 let (cause, report, used) = running.supervise(&dir);
                 usage = used;
                 record(cause, &report)
@@ -132,7 +133,10 @@ fn guard(dir: PathBuf, deadline: Boottime, new_mask: NewMask) -> Result<(), Stri
     };
     let _ = remove::remove_tree(&dir.launch_dir());
     let written = dir.write_exit(&end, usage);
-    // After the record: a job's temporary files can take long to delete.
+    // These can take long, so they follow the record: without it, the job of a guard that is killed meanwhile would run again.
+    if let Some(output) = output {
+        output.finish();
+    }
     dir.remove_temporary_files();
     remove_control_pipe();
     written.map_err(|e| format!("failed to write the attempt's exit record: {e}"))?;
@@ -186,7 +190,6 @@ struct Running {
     events: Events,
     deadline: Deadline,
     memory: MemoryWatch,
-    output: Capture,
 }
 
 /// Returns true if this process has a single thread. Init inherits only the forking thread, so a lock that another
@@ -201,7 +204,7 @@ fn start(
     deadline: Boottime,
     orders: Orders,
     new_mask: NewMask,
-) -> Result<Running, String> {
+) -> Result<(Running, Capture), String> {
     let sandbox = std::env::var_os(sandbox::SANDBOX_ENV).map(|_| dir.read_sandbox()).transpose()?;
     let pipe = || {
         rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC)
@@ -228,7 +231,7 @@ fn start(
     // Not in the main thread, which must not wait for the disk.
     let note = move || drop(noted.note_guard(isolation, &failed));
     let output = Capture::start(dir, spec.stream_limit_bytes, [out.0, err.0], running, new_mask, note);
-    Ok(Running { init, group, report: report.0, _alive: alive.1, events, deadline, memory, output })
+    Ok((Running { init, group, report: report.0, _alive: alive.1, events, deadline, memory }, output))
 }
 
 impl Running {
@@ -266,7 +269,6 @@ impl Running {
             let _ = dir.note_exceeded_memory();
         }
         let report = InitReport::read(self.report);
-        self.output.finish();
         let mut usage = self.group.usage();
         // Init reaps the program. If it was killed first, the kernel has not added the program's figures to its own.
         let reaped = sys::usage_of_children().filter(|_| report != InitReport::Killed);

@@ -396,7 +396,7 @@ impl AttemptDir {
         self.read(EXIT)
     }
 
-    /// True once the guard has written the exit record, which it does after the last output.
+    /// True once the guard has written the exit record. It may still be storing the last output.
     pub fn has_ended(&self) -> bool {
         self.path.join(EXIT).exists()
     }

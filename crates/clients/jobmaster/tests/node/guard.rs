@@ -342,13 +342,14 @@ fn output_over_the_limit_keeps_its_first_and_last_lines() {
 
 /// A FIFO in place of the guard's note blocks the thread that stores stderr, as a slow disk does.
 #[test]
-fn the_exit_is_recorded_only_after_the_output_however_slow_the_disk_is() {
-    let attempt = attempt("echo err >&2; touch ended; exit 3", Isolation::Namespace);
+fn slow_output_delays_the_guards_end_but_not_the_exit_record() {
+    let attempt = attempt("echo err >&2; exit 3", Isolation::Namespace);
     let note = attempt.dir.path().join("guard.json.tmp");
     mknodat(CWD, &note, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).unwrap();
     let mut guard = KillOnDrop(start(&attempt, TIMEOUT));
-    until("the program's end", || attempt.dir.current_dir().join("ended").exists());
+    until("the exit record", || attempt.dir.has_ended());
     std::thread::sleep(Duration::from_secs(3));
+    assert_eq!(guard.0.try_wait().unwrap(), None, "the guard has exited before it stored the output");
     let _reader = fs::File::options().read(true).write(true).open(&note).unwrap();
     assert_eq!(wait_for_exit(&mut guard.0, &attempt).code, Some(3));
     assert_eq!(last_line(&attempt, "stderr"), "err");
