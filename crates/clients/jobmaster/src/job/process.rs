@@ -149,8 +149,11 @@ pub(super) async fn leave(
         running.attempt.tell(Order::Kill);
     }
     let (halt, end) = match stop_attempt(owner, &mut running.attempt, &halt).await {
-        // It exited before it was signalled, so record that outcome instead of running it again.
-        Some(exit) if exit.cause == Cause::Exited && matches!(halt, StopReason::Released(_)) => {
+        // It exited before it was signalled, so record that outcome instead of running it again, or failing it.
+        Some(exit)
+            if exit.cause == Cause::Exited
+                && (matches!(halt, StopReason::Released(_)) || halt.is_time_limit()) =>
+        {
             ended_by_itself(owner, &running, Some(exit))
         }
         _ => (halt.with_created(running.is_created), "stopped"),

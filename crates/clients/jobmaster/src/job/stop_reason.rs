@@ -50,6 +50,11 @@ impl StopReason {
         Self::Over { state: JobState::Failed, exit, created }
     }
 
+    /// True if the job's time limit has passed.
+    pub(crate) fn is_time_limit(&self) -> bool {
+        matches!(self, Self::Over { exit, .. } if exit.class == Some(ExitClass::TimeLimit.to_string()))
+    }
+
     /// Marks an ended job as created if `is_created`.
     pub(crate) fn with_created(self, is_created: bool) -> Self {
         match self {

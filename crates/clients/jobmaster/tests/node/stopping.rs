@@ -16,6 +16,8 @@ use kv_types::KeyRange;
 use records::keys::{JobKey, NodeKey};
 use records::record::{Job, JobState, RestartStrategy};
 use records::{JobId, Scope};
+use rustix::process::{Signal, kill_process};
+use testkit::eventually_async;
 
 use crate::common::{Cluster, TIMEOUT, TestNode, deploy, deploy_to, fake_main, spec, until_guard_is_gone};
 
@@ -401,4 +403,29 @@ async fn a_restarting_node_keeps_its_name_reserved_for_its_work_directory() {
         node = cluster.node("a").await;
     }
     node.stop().await;
+}
+
+/// The guard is paused, so the node learns of the exit only after the limit, as it does on a slow disk.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_that_has_exited_within_its_time_limit_is_finished() {
+    const LIMIT: Duration = Duration::from_secs(5);
+    let cluster = Cluster::new().await;
+    let a = cluster.node("a").await;
+    let (program, go) = (deploy(&cluster, &a, "app").await, cluster.dir.path().join("go"));
+    let spec = spec(&program, fake_main::RUNS_UNTIL_FILE_EXISTS, &[go.to_str().unwrap()]);
+    let job = cluster.admit_with(spec, |run| run.submission.options.time_limit = Some(LIMIT.into())).await;
+    let dir = a.first_attempt(&job);
+    eventually_async(TIMEOUT, "the start", || async {
+        dir.has_started().then_some(()).ok_or_else(String::new)
+    })
+    .await;
+    let guard = dir.running_guard().unwrap();
+    kill_process(guard, Signal::STOP).unwrap();
+    std::fs::write(&go, "").unwrap();
+    tokio::time::sleep(LIMIT + Duration::from_millis(200)).await;
+    // Near its deadline, the kernel resumes the guard.
+    let _ = kill_process(guard, Signal::CONT);
+    let (state, exit, _) = cluster.until_ended(&job).await;
+    assert_eq!(state, JobState::Finished, "{exit:?}");
+    a.stop().await;
 }
