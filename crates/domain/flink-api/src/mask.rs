@@ -76,16 +76,32 @@ impl Mask {
 
     /// Returns the text without the values.
     pub fn apply(&self, text: &str) -> String {
-        String::from_utf8_lossy(&self.take(&mut text.as_bytes().to_vec(), true)).into_owned()
+        String::from_utf8_lossy(&self.replace(&mut text.as_bytes().to_vec(), true)).into_owned()
     }
 
     /// Takes the bytes of a stream out of `pending`, and returns them without the values. Unless the stream `has_ended`,
     /// it leaves an end that may be the start of a value, to which the caller appends the next chunk.
+    ///
+    /// A stream that ends inside a value, as that of a killed job may, has the value's start hidden too.
     pub fn take(&self, pending: &mut Vec<u8>, has_ended: bool) -> Vec<u8> {
+        let mut masked = self.replace(pending, false);
+        if has_ended && is_cut_value(pending) {
+            masked.extend_from_slice(HIDDEN.as_bytes());
+            masked.extend(pending.pop_if(|last| *last == b'\n'));
+            pending.clear();
+        } else if has_ended {
+            masked.extend(self.replace(pending, true));
+        }
+        masked
+    }
+
+    /// Takes bytes out of `pending`, and replaces the complete values in them. Unless it `is_complete`, it leaves an end that
+    /// may be the start of a value.
+    fn replace(&self, pending: &mut Vec<u8>, is_complete: bool) -> Vec<u8> {
         let Some(searcher) = &self.searcher else { return std::mem::take(pending) };
         let (mut masked, mut done) = (Vec::with_capacity(pending.len()), 0);
         let undecided_from =
-            |from| if has_ended { pending.len() } else { self.start_of_partial(pending, from) };
+            |from| if is_complete { pending.len() } else { self.start_of_partial(pending, from) };
         let mut undecided = undecided_from(0);
         for found in searcher.find_iter(pending.as_slice()) {
             if found.start() >= undecided {
@@ -108,7 +124,10 @@ impl Mask {
         if self.finds(pending) {
             return None;
         }
-        let undecided = if has_ended { pending.len() } else { self.start_of_partial(pending, 0) };
+        let undecided = self.start_of_partial(pending, 0);
+        if has_ended {
+            return (!is_cut_value(&pending[undecided..])).then(|| std::mem::take(pending));
+        }
         let rest = pending.split_off(undecided);
         Some(std::mem::replace(pending, rest))
     }
@@ -171,6 +190,11 @@ impl Patterns {
             self.add_text(key, &String::from_iter(value.iter().copied().map(char::from)));
         }
     }
+}
+
+/// True if the start of a value, with which a stream has ended, is long enough to hide.
+fn is_cut_value(start: &[u8]) -> bool {
+    start.len() >= MIN_BARE_BYTES
 }
 
 fn pair_index(bytes: &[u8]) -> Option<usize> {
@@ -275,6 +299,21 @@ mod tests {
     }
 
     #[test]
+    fn a_value_that_the_end_of_its_stream_cuts_off_is_hidden() {
+        let mask = mask(&["hunter2-and-more", "first line\nsecond line\nthird line"]);
+        for (stream, shown) in [
+            ("password=hunter2", "password=******"),
+            ("key: first line\nsec", "key: ******"),
+            ("key: first line\n", "key: ******\n"),
+            ("too short: hunte", "too short: hunte"),
+        ] {
+            assert_eq!(String::from_utf8(mask.take(&mut stream.into(), true)).unwrap(), shown);
+            assert_eq!(mask.take_unaltered(&mut stream.into(), true).is_some(), stream == shown, "{stream}");
+        }
+        assert_eq!(mask.apply("hunter2"), "hunter2", "a complete text is not cut off");
+    }
+
+    #[test]
     fn a_stream_gives_the_same_text_however_it_is_cut() {
         let (mask, mut rng) =
             (mask(&["ababab", "abababba", "bbabbb", "b"]), rand::rngs::StdRng::seed_from_u64(1));
@@ -286,7 +325,9 @@ mod tests {
                 masked.extend(mask.take(&mut pending, false));
             }
             masked.extend(mask.take(&mut pending, true));
-            assert_eq!(String::from_utf8(masked).unwrap(), mask.apply(&text), "{text}");
+            assert_eq!(masked, mask.take(&mut text.clone().into(), true), "{text}");
+            let mut ended = format!("{text}.").into_bytes();
+            assert_eq!(mask.take(&mut ended, true), mask.apply(&format!("{text}.")).as_bytes(), "{text}");
         }
     }
 }

@@ -128,12 +128,17 @@ mod tests {
     #[tokio::test]
     async fn no_byte_of_a_value_is_released_however_the_file_arrives() {
         let text = "x".repeat(70);
-        let (clean, leaky) = (format!("{text} pin open-ses"), format!("{text}open-sesame"));
+        let clean = format!("{text} pin open-ses open-");
         for step in 1..90 {
             assert_eq!(transfer(&clean, step, OnSecret::Fail).await, (clean.clone(), Ok(())));
-            let (released, end) = transfer(&leaky, step, OnSecret::Fail).await;
-            assert!(text.starts_with(&released) && end == Err(Cut::Secret), "{released}");
-            assert_eq!(transfer(&leaky, step, OnSecret::Replace).await, (format!("{text}******"), Ok(())));
+            for leaky in [format!("{text}open-sesame"), format!("{text}open-ses")] {
+                let (released, end) = transfer(&leaky, step, OnSecret::Fail).await;
+                assert!(text.starts_with(&released) && end == Err(Cut::Secret), "{released}");
+                assert_eq!(
+                    transfer(&leaky, step, OnSecret::Replace).await,
+                    (format!("{text}******"), Ok(()))
+                );
+            }
             assert_eq!(transfer("pin\n", step, OnSecret::Fail).await, (String::new(), Err(Cut::Secret)));
             assert_eq!(transfer("pin\n", step, OnSecret::Replace).await, (HIDDEN.to_owned(), Ok(())));
         }
