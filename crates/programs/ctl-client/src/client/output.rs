@@ -35,7 +35,7 @@ const LOG_SINCE_OFFSET: &str = "x-log-since-offset";
 /// Response header of a chunk that comes from the store, because the attempt's node cannot serve it.
 const LOG_TAIL_ONLY: &str = "x-log-tail-only";
 
-/// Held by the stream that is printing. A response arrives in pieces that end anywhere, so concurrent streams would tear
+/// Held by the stream that is printing. A chunk can end inside a line, so concurrent streams would tear
 /// each other's lines where stdout and stderr go to one place.
 static PRINTING: Mutex<()> = Mutex::const_new(());
 
@@ -128,6 +128,7 @@ impl Stream {
                     .timeout(wait + client.timeout()))
             };
             let mut response = dispatchers.call(Method::GET, &path, true, waiting).await?;
+            let (chunk, received) = receive(&mut response).await;
             if printing.is_none() {
                 printing = Some(PRINTING.lock().await);
             }
@@ -141,12 +142,13 @@ impl Stream {
             }
             self.report_gap(&response, begins, end);
             self.at = begins;
-            // The position advances with each piece, so that a retry after a broken response repeats nothing.
-            while let Some(piece) = response.chunk().await.map_err(broken)? {
-                self.write(&piece)?;
-                self.at += piece.len() as u64;
+            self.write(&chunk)?;
+            self.at += chunk.len() as u64;
+            // After a response that broke with some output, as on a slow link, the next request continues it.
+            if chunk.is_empty() {
+                return received;
             }
-            if self.at == begins || self.at >= end {
+            if self.at >= end {
                 return Ok(());
             }
         }
@@ -220,6 +222,18 @@ pub async fn tail(client: Client<'_>, job: &JobId, attempt: &str, source: Source
 
 fn path(job: &JobId, attempt: &str, source: Source) -> String {
     format!("/jobs/{job}/attempts/{attempt}/{}", source.as_str())
+}
+
+/// Returns as much of the body as arrives, and why the rest did not. Nothing is printed meanwhile, because a reader that pauses
+/// would use up the request's timeout.
+async fn receive(response: &mut Response) -> (Vec<u8>, Result<(), Failure>) {
+    let mut body = Vec::new();
+    loop {
+        match response.chunk().await {
+            Ok(Some(piece)) => body.extend_from_slice(&piece),
+            end => return (body, end.map(drop).map_err(broken)),
+        }
+    }
 }
 
 fn broken(error: reqwest::Error) -> Failure {

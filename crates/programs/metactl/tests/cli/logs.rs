@@ -106,6 +106,26 @@ fn output_is_selected_by_time_and_a_slow_follower_is_notified_of_dropped_bytes()
     assert!((not_dropped..=not_dropped + max_extra_line_breaks).contains(&rest.len()), "{notes}{cut:?}");
 }
 
+/// The reader pauses for longer than a request may take, as a pager does.
+#[test]
+fn a_reader_that_pauses_gets_all_output() {
+    const LINES: u32 = 700_000;
+    let cluster = ProcessCluster::start();
+    cluster.expect_submit(&Submission::new("t", FakeJob::CountsTo(LINES)).flags(&["--wait"]), exit::OK, "");
+    let expected: String = (1..=LINES).map(|number| format!("{number}\n")).collect();
+    let readers = ["", " --follow"].map(|flag| {
+        let mut reader = cluster.spawn(&words(&format!("--command-timeout 5s run logs t{flag}")));
+        reader.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+        reader
+    });
+    std::thread::sleep(Duration::from_secs(6));
+    for reader in readers {
+        let output = reader.wait_with_output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        assert!(output.stdout == expected.as_bytes()[1..], "got {} bytes", output.stdout.len());
+    }
+}
+
 #[test]
 fn since_reads_every_attempt_from_that_time_on() {
     let cluster = start_with_64_kib_of_output();
