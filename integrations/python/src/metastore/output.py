@@ -7,7 +7,10 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Literal
 
-from ._session import Session
+import httpx
+
+from ._session import Deadline, Session, pauses
+from .errors import UnavailableError
 
 Stream = Literal["stdout", "stderr"]
 
@@ -35,20 +38,14 @@ class StreamReader:
         self._since = since
         self._partial = b""
 
-    async def read(self) -> AsyncIterator[Line]:
-        """Yields the complete lines up to the stream's length at the first request."""
+    async def read(self, retry_until: Deadline) -> AsyncIterator[Line]:
+        """Yields the complete lines up to the stream's length at the first request.
+
+        It repeats a request that no dispatcher or node serves, until `retry_until`.
+        """
         size = None
         while size is None or self._offset < size:
-            position: dict[str, object] = {"offset": self._offset} if self._since is None else {"since": self._since}
-            response = await self._session.request(
-                "GET",
-                "/jobs/{jobid}/attempts/{attempt}/{stream}",
-                self._job_id,
-                str(self._attempt),
-                self.stream,
-                query=position | {"limit": _CHUNK_BYTES},
-                retry=False,
-            )
+            response = await self._request(retry_until)
             self._offset = int(response.headers.get("x-log-since-offset", self._offset))
             # A stream is shorter than the offset after a full disk has cost it an incomplete line.
             start = max(int(response.headers.get("x-log-offset", 0)), self._offset)
@@ -71,6 +68,19 @@ class StreamReader:
         """Returns the last line, if it has no line break."""
         rest, self._partial = self._partial, b""
         return [self._line(rest)] if rest else []
+
+    async def _request(self, retry_until: Deadline) -> httpx.Response:
+        position: dict[str, object] = {"offset": self._offset} if self._since is None else {"since": self._since}
+        route, query, waits = "/jobs/{jobid}/attempts/{attempt}/{stream}", position | {"limit": _CHUNK_BYTES}, pauses(0.5)
+        while True:
+            try:
+                return await self._session.request(
+                    "GET", route, self._job_id, str(self._attempt), self.stream, query=query, retry=False
+                )
+            except UnavailableError:
+                if not retry_until.left():
+                    raise
+            await self._session.io.sleep(next(waits))
 
     def _split(self, chunk: bytes) -> list[Line]:
         data, start, lines = self._partial + chunk, 0, []

@@ -24,6 +24,8 @@ _LONG_POLL = 20.0
 _PAGE_ROWS = 1000
 # A node keeps the output of this many attempts of a job.
 _KEPT_ATTEMPTS = 5
+# Seconds that `follow` waits for a restarting node, which reports the end of its jobs before it serves their output.
+_NODE_RETURN = 5.0
 _STREAMS: tuple[Stream, ...] = ("stdout", "stderr")
 
 
@@ -132,9 +134,10 @@ class AsyncRuns:
         polls = pauses(poll_interval)
         while True:
             is_final = run.has_ended or run.attempts > attempt
+            node_return = Deadline(_NODE_RETURN if run.has_ended and run.attempts == attempt else 0)
             for reader in readers if run.attempts >= attempt else ():
                 try:
-                    async for line in reader.read():
+                    async for line in reader.read(node_return):
                         yield line
                 except (NotFoundError, UnavailableError) as error:
                     # Before that, the attempt may have no output yet, or its node may return.
