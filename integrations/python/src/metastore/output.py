@@ -71,11 +71,12 @@ class StreamReader:
 
     async def _request(self, retry_until: Deadline) -> httpx.Response:
         position: dict[str, object] = {"offset": self._offset} if self._since is None else {"since": self._since}
-        route, query, waits = "/jobs/{jobid}/attempts/{attempt}/{stream}", position | {"limit": _CHUNK_BYTES}, pauses(0.5)
+        segments, query = (self._job_id, str(self._attempt), self.stream), position | {"limit": _CHUNK_BYTES}
+        waits = pauses(0.5)
         while True:
             try:
                 return await self._session.request(
-                    "GET", route, self._job_id, str(self._attempt), self.stream, query=query, retry=False
+                    "GET", "/jobs/{jobid}/attempts/{attempt}/{stream}", *segments, query=query, retry=False
                 )
             except UnavailableError:
                 if not retry_until.left():
