@@ -18,7 +18,7 @@
 name: metastore
 
 x-container: &container
-  image: ${METASTORE_IMAGE:-metastore:0.7.0}
+  image: ${METASTORE_IMAGE:-metastore:0.8.0}
   # No image is published: the `init` service builds it, unless it exists already.
   pull_policy: never
   read_only: true

@@ -16,7 +16,7 @@ pub(crate) struct Release {
 
 /// The only release that can run beside this version, so every test of mixed versions starts from it.
 pub(crate) const LATEST: &Release =
-    &Release { commit: "0df8c452a92e178c20b5bb22539ec20069e5677a", version: "0.6.0" };
+    &Release { commit: "16538ec63496b85c698fe4c9c47fca8a6b96a14e", version: "0.7.0" };
 /// Has fencing bugs, which the checker of `conformance fencing` must find.
 const FENCING_CONTROL: &Release =
     &Release { commit: "58bc8d12fa40d50f3d828ec9d5527eb55f2c4da0", version: "0.2.0" };

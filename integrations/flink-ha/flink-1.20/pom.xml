@@ -4,7 +4,7 @@
   <parent>
     <groupId>metastore</groupId>
     <artifactId>metastore-flink-ha</artifactId>
-    <version>0.7.0</version>
+    <version>0.8.0</version>
   </parent>
   <artifactId>metastore-flink-ha-1.20</artifactId>
   <properties>

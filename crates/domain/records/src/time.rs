@@ -1,17 +1,29 @@
 //! Formats and parses RFC 3339 timestamps. Records hold Unix time in milliseconds; this module reads no clock.
 
-use chrono::{DateTime, SecondsFormat, Utc};
 pub use cluster_clock::{Deadline, Now};
+use jiff::SignedDuration;
+use jiff::civil::{DateTime, date};
+use jiff::fmt::temporal::Pieces;
 
-/// Formats Unix time in milliseconds as RFC 3339 in UTC, truncated to the second. A year after 9999 gets a plus sign.
+/// Times are counted from this date, because a `jiff::Timestamp` ends a day before the year 9999 does.
+const UNIX_EPOCH: DateTime = date(1970, 1, 1).at(0, 0, 0, 0);
+
+/// Formats Unix time in milliseconds as RFC 3339 in UTC, truncated to the second. RFC 3339 ends with the year 9999, so a
+/// later time becomes the last second of that year.
 pub fn rfc3339(ms: u64) -> String {
-    let time = i64::try_from(ms).ok().and_then(DateTime::from_timestamp_millis);
-    time.unwrap_or(DateTime::<Utc>::MAX_UTC).to_rfc3339_opts(SecondsFormat::Secs, true)
+    let time = UNIX_EPOCH.saturating_add(std::time::Duration::from_millis(ms));
+    time.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
-/// Parses an RFC 3339 timestamp into Unix time in milliseconds. Returns `None` if it is invalid or before 1970.
+/// Parses a date with a time and an offset, as RFC 3339 and ISO 8601 write it, into Unix time in milliseconds. Returns `None`
+/// if it is invalid or before 1970.
 pub fn parse_rfc3339(text: &str) -> Option<u64> {
-    DateTime::parse_from_rfc3339(text).ok()?.timestamp_millis().try_into().ok()
+    let pieces = Pieces::parse(text).ok()?;
+    let local_time = pieces.date().to_datetime(pieces.time()?);
+    let offset = SignedDuration::from(pieces.to_numeric_offset()?);
+
+    let since_epoch = std::time::Duration::try_from(local_time.duration_since(UNIX_EPOCH) - offset).ok()?;
+    since_epoch.as_millis().try_into().ok()
 }
 
 #[cfg(test)]

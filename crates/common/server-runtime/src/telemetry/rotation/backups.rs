@@ -4,10 +4,13 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use chrono::{Local, NaiveDateTime, TimeDelta, Utc};
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
+use jiff::{SignedDuration, Timestamp};
 
 use super::RotationConfig;
 
@@ -22,7 +25,7 @@ pub(super) struct Backups {
     suffix: String,
     config: RotationConfig,
     /// The time in the last name that was handed out.
-    last: NaiveDateTime,
+    last: DateTime,
 }
 
 impl Backups {
@@ -34,14 +37,14 @@ impl Backups {
             prefix: format!("{stem}-"),
             suffix: extension.to_owned(),
             config: config.clone(),
-            last: NaiveDateTime::MIN,
+            last: DateTime::MIN,
         }
     }
 
     /// Returns an unused path that sorts after the previous one, even if the clock has not advanced.
     pub(super) fn next_path(&mut self) -> PathBuf {
         loop {
-            self.last = self.now().max(self.last + TimeDelta::milliseconds(1));
+            self.last = self.now().max(self.last + SignedDuration::from_millis(1));
             let (plain, compressed) = (self.path(self.last, ""), self.path(self.last, GZIP));
             if !plain.exists() && !compressed.exists() {
                 return plain;
@@ -62,7 +65,8 @@ impl Backups {
         for (index, time) in times.iter().enumerate() {
             let (plain, compressed) = (self.path(*time, ""), self.path(*time, GZIP));
             let is_surplus = max_backups > 0 && times.len() - index > max_backups;
-            let is_expired = !max_age.is_zero() && (now - *time).to_std().is_ok_and(|age| age > max_age);
+            let age = Duration::try_from(now.duration_since(*time)).unwrap_or_default();
+            let is_expired = !max_age.is_zero() && age > max_age;
             if is_surplus || is_expired {
                 result = result.and(remove(&plain)).and(remove(&compressed));
             } else if compress && plain.is_file() {
@@ -72,18 +76,19 @@ impl Backups {
         result
     }
 
-    fn now(&self) -> NaiveDateTime {
-        if self.config.local_time { Local::now().naive_local() } else { Utc::now().naive_utc() }
+    fn now(&self) -> DateTime {
+        let zone = if self.config.local_time { TimeZone::system() } else { TimeZone::UTC };
+        zone.to_datetime(Timestamp::now())
     }
 
-    fn path(&self, time: NaiveDateTime, compression: &str) -> PathBuf {
-        self.dir.join(format!("{}{}{}{compression}", self.prefix, time.format(TIME_FORMAT), self.suffix))
+    fn path(&self, time: DateTime, compression: &str) -> PathBuf {
+        self.dir.join(format!("{}{}{}{compression}", self.prefix, time.strftime(TIME_FORMAT), self.suffix))
     }
 
-    fn time_of(&self, name: &str) -> Option<NaiveDateTime> {
+    fn time_of(&self, name: &str) -> Option<DateTime> {
         let rest = name.strip_prefix(&self.prefix)?;
         [Some(rest), rest.strip_suffix(GZIP)].into_iter().find_map(|rest| {
-            NaiveDateTime::parse_from_str(rest?.strip_suffix(&self.suffix)?, TIME_FORMAT).ok()
+            DateTime::strptime(TIME_FORMAT, rest?.strip_suffix(&self.suffix)?).ok()
         })
     }
 }

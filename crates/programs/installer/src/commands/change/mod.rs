@@ -126,8 +126,8 @@ pub struct Restart {
 /// The flags of `cluster upgrade`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  metactl cluster upgrade metastore_0.7.0_amd64.deb
-  metactl cluster upgrade metastore-0.7.0-linux-x86_64.tar.gz replica-1    only this process, to observe it")]
+  metactl cluster upgrade metastore_0.8.0_amd64.deb
+  metactl cluster upgrade metastore-0.8.0-linux-x86_64.tar.gz replica-1    only this process, to observe it")]
 pub struct Upgrade {
     /// The .deb, the .rpm or the archive on this machine, or the unpacked archive.
     #[arg(value_name = "RELEASE", value_parser = expand_path)]

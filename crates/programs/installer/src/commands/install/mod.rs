@@ -26,8 +26,8 @@ use crate::{
 };
 
 const EXAMPLES: &str = "Examples:
-  metactl cluster install metastore_0.7.0_amd64.deb
-  metactl cluster install metastore-0.7.0-1.x86_64.rpm --flink flink-2.3.0-bin.tgz --flink-state-dir /mnt/shared/flink
+  metactl cluster install metastore_0.8.0_amd64.deb
+  metactl cluster install metastore-0.8.0-1.x86_64.rpm --flink flink-2.3.0-bin.tgz --flink-state-dir /mnt/shared/flink
 
 It needs ssh to every host, as root or as a user who may use sudo without a password. If it fails, run it again.";
 
