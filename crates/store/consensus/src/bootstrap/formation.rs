@@ -55,7 +55,7 @@ enum Decision {
 /// True if the directory belongs to a member that has completed its first start.
 pub(crate) async fn is_complete(options: &RaftOptions, discovery: &Discovery, data: &DataDir) -> bool {
     let first = options.initial.iter().map(|m| &m.name).min() == Some(&options.node_name);
-    // A sole founder stores no formation, and neither did earlier releases.
+    // A sole founder stores no formation, so the first member by name counts as a founder without one.
     let is_founder = first || discovery.acceptor.state().await.chosen.is_some();
     data.identity.cluster_id != 0 && !(is_founder && data.log_is_empty())
 }

@@ -12,12 +12,13 @@
 //! The mark precedes the first converted checkpoint, which an old binary would delete as damaged. A full checkpoint stays
 //! until it is pruned like any other, so the next start repeats an interrupted conversion.
 
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
 use kv_types::limits::MIN_FEATURE_LEVEL;
 use raft_storage::generation::until_error;
-use raft_storage::table::{TableError, Tables};
+use raft_storage::table::{TableError, TableName, Tables};
 use raft_storage::{Disk, Generation, Identity, IdentityError};
 use state_machine::Core;
 
@@ -28,6 +29,8 @@ use crate::types::StoredMembership;
 
 /// The feature level from which every data directory has a watermark.
 const WATERMARK_LEVEL: u32 = 7;
+/// The suffix that a table's file got for a damaged record.
+const DAMAGED_SUFFIX: &str = ".damaged";
 
 /// True if a missing watermark in the data directory `dir` is damage. Blocks.
 pub(super) fn has_watermark(disk: &dyn Disk, dir: &Path) -> bool {
@@ -41,9 +44,29 @@ pub(super) fn mark(disk: &dyn Disk, dir: &Path, identity: &Identity) -> Result<(
 
 /// Opens the directory of tables. Blocks.
 pub(super) fn open_tables(disk: Arc<dyn Disk>, dir: &Path) -> Result<Tables, TableError> {
-    let tables = Tables::open_dir(disk, dir)?;
-    tables.reinstate()?;
-    Ok(tables)
+    reinstate_tables(&*disk, dir).map_err(|source| TableError::Io { path: dir.to_owned(), source })?;
+    // This syncs the directory, which makes the renames durable.
+    Tables::open_dir(disk, dir)
+}
+
+/// Renames back the tables that were set aside as damaged, so that their intact records can be used. Deletes such a file
+/// if its table exists.
+fn reinstate_tables(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    let files = match disk.list(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        listed => listed?,
+    };
+
+    for file in &files {
+        let Some(table) = file.strip_suffix(DAMAGED_SUFFIX).and_then(TableName::parse) else { continue };
+        let name = table.to_string();
+        if files.contains(&name) {
+            disk.remove_file(&dir.join(file))?;
+        } else {
+            disk.rename(&dir.join(file), &dir.join(name))?;
+        }
+    }
+    Ok(())
 }
 
 /// Loads a checkpoint, and returns it with its generation. For a full checkpoint, that is a new one at the same position.

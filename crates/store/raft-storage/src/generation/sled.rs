@@ -6,7 +6,6 @@
 //! generation-0000000000000001/
 //!     DESCRIPTION      position, counts, checksum, extra; length and crc32c of every file of the database
 //!     sled/            block number u64 big-endian -> block (see `database`)
-//!     PLACES           only up to feature level 5: offsets of the blocks in sled's file (see `block_index`)
 //! ```
 //!
 //! This works around the following behavior of sled 0.34:
@@ -19,8 +18,8 @@
 //! * Opening a database modifies it. A new generation is read back before its files are checksummed. Later readers
 //!   open a private copy, so a power failure during a load cannot damage a generation.
 
-mod block_index;
 mod database;
+mod upgrade;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -32,7 +31,6 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use self::block_index::{BlockIndex, IndexedBlocks};
 use self::database::{BlockWriter, SledBlocks, wait_until_closed};
 use super::read_ahead::ReadAhead;
 use super::stream::{RecordDecoder, RecordEncoder, Totals};
@@ -45,7 +43,6 @@ use super::{
 use crate::wal::Position;
 
 const DESCRIPTION: &str = "DESCRIPTION";
-const BLOCK_INDEX: &str = "PLACES";
 const SLED_DIR: &str = "sled";
 const BLOBS_DIR: &str = "blobs";
 const READING: &str = ".reading";
@@ -202,11 +199,6 @@ fn describe(path: &Path, number: u64) -> Result<DescriptionV1, GenerationError> 
     Ok(description)
 }
 
-/// Loads a generation's block index, if it has a valid one. The index is optional and only speeds up reading.
-fn load_block_index(path: &Path, totals: &Totals) -> Option<BlockIndex> {
-    BlockIndex::decode(&tree::read_bounded(&path.join(BLOCK_INDEX)).ok()?, totals.blocks)
-}
-
 /// A temporary directory that is deleted on drop.
 struct Scratch(PathBuf);
 
@@ -243,12 +235,8 @@ impl Generations for SledGenerations {
         }
         let failed = GenerationError::io(&path);
         let totals = Totals::of(&description.meta);
-        let records = match load_block_index(&path, &totals) {
-            Some(block_index) => {
-                let blocks =
-                    IndexedBlocks::open(&path.join(SLED_DIR), block_index, totals.clone()).map_err(failed)?;
-                ReadAhead::of(path.clone(), RecordDecoder::new(blocks, path.clone(), totals))
-            }
+        let records = match upgrade::open_blocks(&path, &totals).map_err(failed)? {
+            Some(blocks) => ReadAhead::of(path.clone(), RecordDecoder::new(blocks, path.clone(), totals)),
             None => {
                 let blocks = self.dir.blocks(&path, &description)?;
                 ReadAhead::of(path.clone(), RecordDecoder::new(blocks, path.clone(), totals))

@@ -29,7 +29,6 @@ use crate::disk::Disk;
 pub type RecordId = (i64, u64);
 
 const BUILDING: &str = ".building";
-const DAMAGED: &str = ".damaged";
 
 /// What a table holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,7 +61,8 @@ pub struct TableName {
 }
 
 impl TableName {
-    fn parse(name: &str) -> Option<Self> {
+    /// Parses the name of a finished table's file.
+    pub fn parse(name: &str) -> Option<Self> {
         let of_kind = |kind: Kind| {
             Some(Self { kind, number: u64::from_str_radix(name.strip_prefix(kind.prefix())?, 16).ok()? })
         };
@@ -117,8 +117,6 @@ struct Files {
     tables: BTreeMap<TableName, Option<Arc<Table>>>,
     /// Tables whose records must not become part of another checkpoint.
     distrusted: BTreeSet<TableName>,
-    /// The names of damaged files that an earlier release has set aside.
-    quarantined: Vec<String>,
     last_number: u64,
 }
 
@@ -127,19 +125,13 @@ impl Tables {
     pub fn open_dir(disk: Arc<dyn Disk>, dir: &Path) -> Result<Self, TableError> {
         let failed = TableError::io(dir);
         disk.create_dir_all(dir).map_err(failed)?;
-        let mut files = Files {
-            tables: BTreeMap::new(),
-            distrusted: BTreeSet::new(),
-            quarantined: Vec::new(),
-            last_number: 0,
-        };
+        let mut files = Files { tables: BTreeMap::new(), distrusted: BTreeSet::new(), last_number: 0 };
         for file in disk.list(dir).map_err(failed)? {
             let Some(name) = TableName::parse(file.split('.').next().unwrap_or_default()) else { continue };
             files.last_number = files.last_number.max(name.number);
             match &file[name.to_string().len()..] {
                 "" => drop(files.tables.insert(name, None)),
                 BUILDING => disk.remove_file(&dir.join(file)).map_err(failed)?,
-                DAMAGED => files.quarantined.push(file),
                 _ => {}
             }
         }
@@ -174,7 +166,8 @@ impl Tables {
     /// Deletes all tables except those in `keep` and those that are still in use. Returns true if any is in use.
     pub fn remove_unused(&self, keep: &BTreeSet<TableName>) -> Result<bool, TableError> {
         let mut files = self.files.lock();
-        let (mut unused, mut in_use) = (std::mem::take(&mut files.quarantined), false);
+        let mut unused = Vec::new();
+        let mut in_use = false;
         files.tables.retain(|name, open| {
             // Only this map hands out new references, and it is locked.
             let is_held = open.as_ref().is_some_and(|table| Arc::strong_count(table) > 1);

@@ -11,7 +11,7 @@ use bytes::{Buf as _, Bytes};
 
 use super::file::{CHECKSUM_BYTES, ENTRY_BYTES, HEADER, TRAILER_BYTES, put_entry, record_checksum};
 use super::writer::Unfinished;
-use super::{DAMAGED, Kind, RecordId, Selection, Table, TableError, TableName, Tables};
+use super::{Kind, RecordId, Selection, Table, TableError, TableName, Tables};
 use crate::disk::{DiskFile, OpenMode};
 
 /// Bytes that are copied and synced at a time.
@@ -130,23 +130,6 @@ impl Tables {
         let names: Vec<_> =
             self.files.lock().tables.keys().rev().copied().filter(|name| name.kind == kind).collect();
         names.into_iter().filter_map(|name| self.open(name).ok()).collect()
-    }
-
-    /// Renames back the tables that were set aside as damaged, up to feature level 6, so that their intact records can be used.
-    pub fn reinstate(&self) -> Result<(), TableError> {
-        let mut files = self.files.lock();
-        for file in std::mem::take(&mut files.quarantined) {
-            let name = file.strip_suffix(DAMAGED).and_then(TableName::parse);
-            let Some(name) = name.filter(|name| !files.tables.contains_key(name)) else {
-                files.quarantined.push(file);
-                continue;
-            };
-            let path = self.dir.join(file);
-            self.disk.rename(&path, &self.path(name, "")).map_err(TableError::io(&path))?;
-            self.disk.sync_dir(&self.dir).map_err(TableError::io(&self.dir))?;
-            files.tables.insert(name, None);
-        }
-        Ok(())
     }
 
     /// Returns the first records of a file whose directory is lost. `candidates` are the ids and payload lengths of the

@@ -168,10 +168,7 @@ fn the_first_records_of_a_truncated_table_are_recovered_into_a_placeholder() {
     let path = Path::new(DIR).join(name.to_string());
     // Truncate the file after its third record, which also removes its directory.
     disk.put(&path, disk.contents(&path).unwrap()[..70].to_vec());
-    // Up to feature level 6, a replica renamed such a file.
-    disk.rename(&path, &path.with_extension("damaged")).unwrap();
     let tables = open(&disk);
-    tables.reinstate().unwrap();
     let records: Vec<_> = (1..7).map(|revision| ((revision, 1), payload(revision).len() as u32)).collect();
     let found: BTreeMap<_, _> = tables.scavenge(name, &records).into_iter().collect();
     assert!(found.keys().eq(&[(1, 1), (3, 1), (4, 1)]));

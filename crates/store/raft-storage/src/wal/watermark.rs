@@ -96,8 +96,7 @@ impl Watermark {
         Self { disk, dir: dir.to_owned(), file: None, mark: Mark::default(), is_lost: false, is_synced: true }
     }
 
-    /// Reads the watermark in `dir`. A directory below feature level 7 need not have one, so `is_required` says whether
-    /// its absence is damage.
+    /// Reads the watermark in `dir`. `is_required` says whether its absence is damage.
     pub fn read(disk: Arc<dyn Disk>, dir: &Path, is_required: bool) -> Result<Self, WalError> {
         let (path, mut watermark) = (dir.join(FILE), Self::new(disk, dir));
         match read_file(&*watermark.disk, &path, SECTOR_BYTES as u64).map(|bytes| Mark::decode(&bytes)) {

@@ -1,6 +1,7 @@
-//! Tests the conversion of a full checkpoint, on the recorded bytes of that format.
+//! Tests the conversions of a full checkpoint and of renamed tables, on the recorded bytes of those formats.
 
 use raft_storage::generation::Record;
+use raft_storage::table::Kind;
 use raft_storage::{MemDisk, MemDiskFaults, Position, Wal, WalOptions};
 
 use super::*;
@@ -10,10 +11,11 @@ use crate::checkpoint::extra::encode_extra;
 /// More disk operations than a conversion takes.
 const MAX_OPERATIONS: u64 = 200;
 
+fn unhex(text: &str) -> Vec<u8> {
+    (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
+}
+
 fn old_records() -> impl Iterator<Item = Record> {
-    fn unhex(text: &str) -> Vec<u8> {
-        (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
-    }
     include_str!("../../../../state-machine/testdata/checkpoint-v1.hex").lines().map(|line| {
         let (key, value) = line.split_once(' ').unwrap();
         (unhex(key), unhex(value))
@@ -87,4 +89,37 @@ fn a_full_disk_fails_the_start_and_keeps_the_full_checkpoint() {
     drop((wal, storage));
     disk.set_faults(MemDiskFaults::default());
     assert_recovers(&disk);
+}
+
+/// Returns the file of a table with three records.
+fn old_table() -> Vec<u8> {
+    let recorded = include_str!("../../../../raft-storage/testdata/table-v1.hex");
+    unhex(recorded.lines().find_map(|line| line.strip_prefix("table ")).unwrap())
+}
+
+#[test]
+fn a_table_that_was_set_aside_is_renamed_back() {
+    let disk = MemDisk::new();
+    let dir = Path::new("/tables");
+    disk.put(&dir.join("values-0000000000000001.damaged"), old_table());
+
+    let tables = open_tables(Arc::new(disk.clone()), dir).unwrap();
+
+    let table = tables.open(TableName { kind: Kind::Values, number: 1 }).unwrap();
+    assert_eq!(table.read(&[0, 1, 2]).unwrap().len(), 3);
+    assert_eq!(disk.crash(0).list(dir).unwrap(), ["values-0000000000000001"]);
+}
+
+#[test]
+fn a_file_that_was_set_aside_never_replaces_its_table() {
+    let disk = MemDisk::new();
+    let dir = Path::new("/tables");
+    let path = dir.join("values-0000000000000001");
+    disk.put(&path, old_table());
+    disk.put(&path.with_extension("damaged"), b"damaged".to_vec());
+
+    open_tables(Arc::new(disk.clone()), dir).unwrap();
+
+    assert_eq!(disk.list(dir).unwrap(), ["values-0000000000000001"]);
+    assert_eq!(disk.contents(&path).unwrap(), old_table());
 }
