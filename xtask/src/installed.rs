@@ -1,10 +1,9 @@
 //! Checks a release archive as a user would, outside the checkout: its checksums, its allocator settings and its demo.
 
-use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 
 use crate::tools;
 
@@ -29,17 +28,15 @@ pub(crate) fn user_command(program: &Path, args: &[&str], dir: &Path) -> Command
     command
 }
 
-/// Compares jemalloc's own report of its options with those in `crates/programs/metastored/src/allocator.rs`.
+/// Fails if the build has dropped the symbol with jemalloc's settings. A test of `metastored` checks the settings themselves.
 pub(crate) fn check_allocator(metastored: &Path) -> anyhow::Result<()> {
-    let source = fs::read_to_string(tools::root().join("crates/programs/metastored/src/allocator.rs"))?;
-    // The settings are the file's first byte string: `b"KEY:VALUE,KEY:VALUE\0"`.
-    let settings = source.split_once("b\"").and_then(|(_, rest)| rest.split_once("\\0"));
     let output =
-        Command::new(metastored).arg("--version").env("_RJEM_MALLOC_CONF", "stats_print:true").output()?;
-    let report = String::from_utf8_lossy(&output.stderr); // jemalloc prints `opt.KEY: VALUE` lines at exit.
-    for setting in settings.context("allocator.rs has no settings")?.0.split(',') {
-        let line = format!("opt.{}\n", setting.replace(':', ": "));
-        ensure!(report.contains(&line), "{} lacks the allocator's setting {setting}", metastored.display());
-    }
+        Command::new(metastored).arg("--version").env("_RJEM_MALLOC_CONF", "confirm_conf:true").output()?;
+    let report = String::from_utf8_lossy(&output.stderr);
+    ensure!(
+        report.contains("global variable malloc_conf): \"narenas:"),
+        "{} lacks the settings of crates/programs/metastored/src/allocator.rs",
+        metastored.display()
+    );
     Ok(())
 }

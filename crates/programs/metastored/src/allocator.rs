@@ -14,5 +14,5 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 // SAFETY: it replaces jemalloc's weak `const char *` of this name, and a reference to an array is one pointer.
 #[unsafe(export_name = "_rjem_malloc_conf")]
 #[used]
-static SETTINGS: &[u8; 83] =
-    b"narenas:4,tcache_max:4096,tcache_nslots_small_min:200,tcache_gc_incr_bytes:1048576\0";
+static SETTINGS: &[u8; 85] =
+    b"narenas:4,tcache_max:4096,tcache_ncached_max:1-4096:200,tcache_gc_incr_bytes:1048576\0";
