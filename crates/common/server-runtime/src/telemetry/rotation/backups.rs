@@ -87,9 +87,9 @@ impl Backups {
 
     fn time_of(&self, name: &str) -> Option<DateTime> {
         let rest = name.strip_prefix(&self.prefix)?;
-        [Some(rest), rest.strip_suffix(GZIP)].into_iter().find_map(|rest| {
-            DateTime::strptime(TIME_FORMAT, rest?.strip_suffix(&self.suffix)?).ok()
-        })
+        [Some(rest), rest.strip_suffix(GZIP)]
+            .into_iter()
+            .find_map(|rest| DateTime::strptime(TIME_FORMAT, rest?.strip_suffix(&self.suffix)?).ok())
     }
 }
 
