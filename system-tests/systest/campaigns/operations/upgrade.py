@@ -9,6 +9,7 @@ import time
 from functools import partial
 from pathlib import Path
 
+from systest.campaigns.operations.batch import DailySchedule, WaitingRun, create_package
 from systest.campaigns.operations.installation import Client, layout_flags, toml
 from systest.campaigns.operations.machines import ADDRESSES, ADMIN, DISPATCHERS, FIRST, OLD, ROLES, Machines, mounts_of, until_on_hosts
 from systest.campaigns.operations.packaged import MOUNT, package_file
@@ -19,9 +20,13 @@ from systest.harness.checks import check, check_quietly
 SPARE = ADDRESSES[3:5]
 STATE = "/mnt/shared/flink"
 NODES = {
-    host: {"node.labels": [f"pool={pool}"], "node.slots": 8, "node.memory": "16GiB", "job.sandbox.write-paths": [ON_HOSTS]}
+    host: {"node.labels": [f"pool={pool}", f"host={host}"], "node.slots": 8, "node.memory": "16GiB", "job.sandbox.write-paths": [ON_HOSTS]}
     for pool, hosts in (("main", FIRST), ("spare", SPARE)) for host in hosts
 }
+# Two jobs with these flags do not fit beside each other.
+MOST_OF_ONE_NODE = ("--require", f"host={FIRST[2]}", "--memory", "9GiB")
+# At 15 s for a day, the backfill outlasts the upgrade.
+BACKFILL_DAYS = 100
 # The host of each process.
 HOSTS = {f"{role}-{number}": host for role in ROLES for number, host in enumerate(NODES if role == "jobmaster" else FIRST, 1)}
 # The leases of nodes and JobManagers last 15 s.
@@ -70,8 +75,15 @@ class UpgradeCampaign:
         self.ledger.apply("v1")
         self.scaled = Application(self.admin, "scaled", "main")
         self.scaled.apply("wide-1", autoscale=AUTOSCALE, **SETTINGS)
-        self.service, self.fenced = Service(self.admin, "service", "main"), Service(self.admin, "fenced", "spare")
+        self.service = Service(self.admin, "service", "main", *MOST_OF_ONE_NODE)
+        self.fenced = Service(self.admin, "fenced", "spare")
         self.applications = [self.ledger, self.scaled]
+
+        create_package(self.admin)
+        self.waiting = WaitingRun(self.admin, *MOST_OF_ONE_NODE)
+        self.long_backfill = DailySchedule(self.admin, "long", "main")
+        self.short_backfills = DailySchedule(self.admin, "short", "main")
+        self.short_backfills.starts.hurry()
 
     def settle(self) -> None:
         """Waits until every job runs, and notes the state that the upgrade must keep."""
@@ -80,6 +92,7 @@ class UpgradeCampaign:
         self.scaled.ok("deployment", "scale", self.scaled.name, "2", "--wait")
         self.scaled.checkpoints_again()
         self.schedule = Schedule(self.admin, f"{OLD}/examples/hello.jar", "main")
+        self.long_backfill.backfill(BACKFILL_DAYS)
         self.jobs = [*(job for application in self.applications for job in application.jobs()), self.service.job]
         self.before, self.settings = self.observe(), self.read_settings(DISPATCHERS[0])
         policy = self.scaled.describe()["policy"]
@@ -114,6 +127,23 @@ class UpgradeCampaign:
             check_quietly(f"{reader} reads the settings that {writer} has written", found == self.settings, (self.settings, found))
         scaling = self.scaled.describe()["scaling"]
         check("no setting is lost, and the autoscaled deployment has kept its slots", scaling["slots"] == 2, scaling)
+
+    def check_batch_work(self) -> None:
+        """Every dispatcher, of either version, must know the waiting run and accept a backfill."""
+        for url in DISPATCHERS:
+            self.waiting.check(self.only_at(url))
+            self.short_backfills.backfill(1, "--wait", *self.only_at(url))
+        self.short_backfills.check_complete()
+        self.long_backfill.check_progress()
+
+    def end_batch_work(self) -> None:
+        backfill = self.long_backfill
+        check("the upgrade has happened in the middle of a backfill", len(backfill.backfilled_days()) < BACKFILL_DAYS)
+        backfill.starts.hurry()
+        backfill.check_complete()
+
+        self.admin.run("run", "cancel", self.service.name)
+        self.waiting.end()
 
     def upgrade(self, *names: str) -> None:
         """Upgrades these processes, or else all others."""
@@ -159,6 +189,7 @@ class UpgradeCampaign:
             top = partial(self.people.member.run, "--dispatcher", url, "deployment", "top", self.scaled.name)
             until_on_hosts(f"{url} has a node's sample of the job", lambda top=top: "Filter" in top(), every=1)
         self.schedule.check()
+        self.check_batch_work()
         time.sleep(max(0, self.stage_began + HOLD_SECONDS - time.monotonic()))
         self.service.await_beats()
         self.fenced.await_beats()
@@ -198,6 +229,7 @@ class UpgradeCampaign:
     def use_the_new_version(self) -> None:
         print("== after the upgrade", flush=True)
         self.schedule.end()
+        self.end_batch_work()
         shrinking = AUTOSCALE | {"scale-down-after": "30s"}
         scaled = self.scaled
         scaled.apply("wide-1", autoscale=shrinking)

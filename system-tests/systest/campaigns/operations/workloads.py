@@ -24,7 +24,7 @@ FLINK_CONFIG = {"jobmanager.memory.process.size": "1g", "env.java.opts.all": "-X
 def build_jars(machines: Machines, flink: Path) -> None:
     directory = machines.shared / DIRECTORY
     directory.mkdir()
-    for name in ("Tally", "Beat"):
+    for name in ("Tally", "Beat", "Day"):
         shutil.copy(build_job(flink, machines.scratch, [JOB_SOURCES / f"{name}.java"]), directory)
     run("chmod", "-R", "a+rX", directory)
 
@@ -70,14 +70,14 @@ class Application(Tally):
 
 
 class Service:
-    """A run of jobs/Beat.java on a node of `pool`."""
+    """A run of jobs/Beat.java on a node of `pool`, which is submitted with `flags`."""
 
-    def __init__(self, admin: Client, name: str, pool: str) -> None:
+    def __init__(self, admin: Client, name: str, pool: str, *flags: str) -> None:
         self.admin, self.name, self.file = admin, name, admin.machines.shared / DIRECTORY / f"{name}.txt"
         self.file.touch()
         self.file.chmod(0o666)
         jar, output = f"/srv/shared/{DIRECTORY}/Beat.jar", f"{ON_HOSTS}/{self.file.name}"
-        admin.run("run", "submit", "--trigger-id", name, "--require", f"pool={pool}", jar, "--", output)
+        admin.run("run", "submit", "--trigger-id", name, "--require", f"pool={pool}", *flags, jar, "--", output)
         self.await_beats()
         self.job: str = admin.json("run", "describe", name)["job"]
 
