@@ -1,4 +1,4 @@
-//! `cargo xtask check`: everything that a change must pass, cheapest steps first.
+//! `cargo xtask check`: the lints, both tiers of tests and the simulation at full size, cheapest steps first.
 
 use crate::{lint, prove, real_time, tools};
 

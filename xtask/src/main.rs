@@ -18,7 +18,7 @@ mod site;
 mod tidy;
 mod tools;
 
-use std::{path::PathBuf, process::ExitCode};
+use std::process::ExitCode;
 
 use clap::Parser;
 
@@ -26,7 +26,7 @@ use clap::Parser;
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask", disable_help_subcommand = true)]
 enum Xtask {
-    /// Run everything that a change must pass: lints, `cargo test`, the real-time tests and the simulation.
+    /// Run the lints, `cargo test`, the real-time tests and the simulation, with the campaigns at full size.
     Check,
     /// Run the tests that use real time, which `cargo test` leaves out. Needs cargo-nextest.
     RealTime {
@@ -51,17 +51,7 @@ enum Xtask {
     /// Build the manual as a searchable site in target/site, and check its links. Needs mdBook.
     Site,
     /// Build the archive, run a job with it, and build the .deb and the .rpm. Needs Maven, Java, lintian and rpmbuild.
-    Dist {
-        /// The output directory.
-        #[arg(long, value_name = "DIR", default_value = "dist")]
-        out: PathBuf,
-        /// Pack the binaries in this directory instead of a release build.
-        #[arg(long, value_name = "DIR")]
-        binaries: Option<PathBuf>,
-        /// Build no packages. The archive then needs the glibc of this machine.
-        #[arg(long)]
-        archive_only: bool,
-    },
+    Dist(dist::Dist),
     /// Run the deterministic simulation and print its results.
     Prove(prove::Prove),
     /// Test compatibility with etcd's and Flink's clients and test suites. Exits 3 if nothing could run.
@@ -78,7 +68,7 @@ fn main() -> ExitCode {
         Xtask::Tidy => tidy::run(),
         Xtask::Conf { check } => generate::run(check),
         Xtask::Site => site::run(),
-        Xtask::Dist { out, binaries, archive_only } => dist::run(&out, binaries.as_deref(), archive_only),
+        Xtask::Dist(dist) => dist::run(&dist),
         Xtask::Prove(prove) => prove::run(&prove),
         Xtask::Bench(bench) => bench::run(&bench),
         Xtask::Conformance(args) => return exit_code(conformance::run(&args)),

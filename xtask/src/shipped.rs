@@ -45,7 +45,7 @@ pub(crate) fn build_for_tests(variables: &[(&str, &str)]) -> anyhow::Result<Path
 }
 
 /// Makes a debug build with light optimization.
-pub(crate) fn build_debug() -> anyhow::Result<PathBuf> {
+fn build_debug() -> anyhow::Result<PathBuf> {
     tools::run(tools::cargo(&["build"]).args(packages()).envs(tools::OPTIMIZED))?;
     Ok(tools::target().join("debug"))
 }

@@ -14,7 +14,7 @@ pub(crate) fn run(args: &Conformance) -> anyhow::Result<Outcome> {
         Ok(dir) => dir,
         Err(reason) => return Ok(Outcome::Skipped(reason)),
     };
-    shipped::build_debug()?;
+    let binaries = shipped::prebuilt_or_debug()?;
     super::build_tool("differential")?;
     let etcd_command = || {
         let mut command = tools::program(&etcd.join("etcd").to_string_lossy(), &["--log-level", "warn"]);
@@ -23,8 +23,11 @@ pub(crate) fn run(args: &Conformance) -> anyhow::Result<Outcome> {
         command
     };
     let reference = Servers::start(1, etcd_command, &output_dir().join("differential/etcd"))?;
-    let metastore =
-        Servers::start(1, super::metastore_replica, &output_dir().join("differential/metastore"))?;
+    let metastore = Servers::start(
+        1,
+        || super::metastore_replica(&binaries),
+        &output_dir().join("differential/metastore"),
+    )?;
     let seed = args.seed.unwrap_or_else(|| UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs()));
     let mut compare =
         super::debug_binary("differential", &[&reference.addresses[0], &metastore.addresses[0]]);

@@ -89,10 +89,15 @@ pub(super) fn high_availability(is_short: bool) -> anyhow::Result<Outcome> {
 }
 
 /// Runs the campaign `applications` on each version. The short form runs four parts and the manual's dry run on the newest.
-pub(super) fn applications(is_short: bool) -> anyhow::Result<Outcome> {
+/// `only_part` also runs on the newest.
+pub(super) fn applications(is_short: bool, only_part: Option<&str>) -> anyhow::Result<Outcome> {
     if let Some(skipped) = skip_without(&["ip", "nsenter", "unshare", "prometheus", "promtool"]) {
         return Ok(skipped);
     }
+    if let Some(part) = only_part {
+        return on_versions(true, &binaries()?, &[("campaigns.flink.applications", &[part])]);
+    }
+
     if !is_short {
         // Downloads all versions first, because the campaign upgrades an application from one Flink version to another.
         VERSIONS.iter().try_for_each(|version| fetch(version).map(drop))?;

@@ -27,8 +27,8 @@ pub(crate) fn run() -> anyhow::Result<Outcome> {
     {
         return Ok(Outcome::Skipped(format!("no gRPC for Python: {error:#}")));
     }
-    shipped::build_debug()?;
-    let ours = Servers::start(1, super::metastore_replica, &output_dir.join("golden"))?;
+    let binaries = shipped::prebuilt_or_debug()?;
+    let ours = Servers::start(1, || super::metastore_replica(&binaries), &output_dir.join("golden"))?;
     let script = scripts().join("golden/golden.sh");
     tools::run(tools::program("bash", &[]).arg(script).arg(&output_dir).arg(&ours.addresses[0]))?;
     compare(&read(&scripts().join("golden/etcd-3.7.3.txt"))?, &read(&output_dir.join("answers.txt"))?)

@@ -52,7 +52,8 @@ pub(crate) struct Conformance {
     #[arg(long, default_value_t = 100_000)]
     operations: u64,
     /// Selects by name: a substring of a top-level test or of an expected failure (common), a regular expression for
-    /// scenarios (faults), a filter for jobs (flink-third-party), or a substring of steps (flink-clocks).
+    /// scenarios (faults), a filter for jobs (flink-third-party), a substring of steps (flink-clocks), or one part on the
+    /// newest Flink (flink-applications).
     #[arg(long)]
     filter: Option<String>,
     /// How many tests (common) or clusters (faults) run at a time.
@@ -106,8 +107,8 @@ enum Part {
     Image,
     /// `cargo install --git`, and a job with the installed binaries.
     Install,
-    /// The archive of `cargo xtask dist`, and its demo.
-    Archive,
+    /// `cargo xtask dist` with a release build, and a job on three hosts with systemd that are installed from its `.deb`. Needs root.
+    Package,
     /// The same random calls to a real etcd and to a replica of ours.
     Differential,
     /// Edge cases, against the recorded responses of etcd 3.7.3.
@@ -202,7 +203,7 @@ pub(crate) fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
             Part::ApiServer => deployment::api_server::run(),
             Part::Image => deployment::image::run(),
             Part::Install => deployment::install::from_git(),
-            Part::Archive => deployment::install::from_archive(),
+            Part::Package => operations::package(),
             Part::Differential => differential::run(args),
             Part::Golden => golden::run(),
             Part::Gateway => gateway::run(),
@@ -228,7 +229,7 @@ pub(crate) fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
             Part::Openapi => openapi::run(),
             Part::Arm64 => arm64::run(),
             Part::Flink => flink::run(args.short),
-            Part::FlinkApplications => flink::applications(args.short),
+            Part::FlinkApplications => flink::applications(args.short, args.filter.as_deref()),
             Part::FlinkRecovery => flink::recovery(args),
             Part::FlinkClocks => flink::clocks(args),
             Part::FlinkOverload => flink::overload(args),
@@ -301,7 +302,8 @@ const FAST_PROGRESS_FLAGS: [&str; 2] = ["--watch-progress-notify-interval", "100
 
 /// Builds a program of `raft-tests` that needs the feature `tools`.
 fn build_tool(name: &str) -> anyhow::Result<()> {
-    let args = ["build", "--quiet", "--package", "raft-tests", "--features", "tools", "--bin", name];
+    // There are no examples. Selecting them resolves the features as `cargo test` does, so that both share one build.
+    let args = ["build", "--quiet", "--features", "raft-tests/tools", "--bin", name, "--examples"];
     tools::run(tools::cargo(&args).envs(tools::OPTIMIZED))
 }
 
@@ -310,8 +312,8 @@ fn debug_binary(name: &str, args: &[&str]) -> Command {
 }
 
 /// Returns the command for a replica that takes etcd's flags.
-fn metastore_replica() -> Command {
-    let mut command = debug_binary("metastored", &["etcd", "--log-level", "warn"]);
-    command.args(FAST_PROGRESS_FLAGS);
+fn metastore_replica(binaries: &Path) -> Command {
+    let mut command = tools::program(&binaries.join("metastored").to_string_lossy(), &["etcd"]);
+    command.args(["--log-level", "warn"]).args(FAST_PROGRESS_FLAGS);
     command
 }

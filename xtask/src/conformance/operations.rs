@@ -8,9 +8,9 @@ use std::process::Command;
 
 use super::earlier::{Earlier, EarlierFlags};
 use super::flink::{VERSIONS, fetch};
-use super::{Outcome, clean_up, on_path, output_dir, python_module};
-use crate::dist::{self, packages};
-use crate::shipped::prebuilt_or_debug;
+use super::{Outcome, clean_up, on_path, output_dir, python_module, remove};
+use crate::dist::{self, Dist, packages};
+use crate::shipped::{prebuilt, prebuilt_or_debug};
 use crate::{flink_plugin, releases, tools};
 
 /// Installs clusters from this version's package and, unless `is_short`, from the latest release.
@@ -56,6 +56,23 @@ pub(super) fn upgrade(is_short: bool, flags: &EarlierFlags) -> anyhow::Result<Ou
     let mut script = campaign.script("campaigns.operations.upgrade", &current);
     tools::run(script.arg("--old").arg(old))?;
     clean_up(&campaign.scratch);
+    Ok(Outcome::Passed)
+}
+
+/// Builds the packages as `cargo xtask dist` does, and installs three hosts from the `.deb`.
+pub(super) fn package() -> anyhow::Result<Outcome> {
+    if let Some(reason) = skip_reason(&["mvn"])? {
+        return Ok(Outcome::Skipped(reason));
+    }
+
+    let scratch = output_dir().join("package");
+    let out = scratch.join("dist");
+    remove(&scratch)?;
+    dist::run(&Dist { out: out.clone(), binaries: prebuilt()?, archive_only: false, test_build: false })?;
+    tools::run(tools::program("chmod", &["-R", "a+rX"]).arg(&out))?;
+
+    tools::run(python_module("campaigns.operations.first_job").arg(&scratch).arg("--release").arg(&out))?;
+    clean_up(&scratch);
     Ok(Outcome::Passed)
 }
 

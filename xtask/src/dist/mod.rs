@@ -10,59 +10,80 @@ use std::{
 
 use anyhow::{Context as _, bail};
 
+use self::packages::Compression;
 use crate::shipped::{self, BINARIES};
 use crate::{flink_plugin, installed, tidy, tools};
 
 /// The text that `kv_types::controls` leaves in a binary with the simulator's injected bugs, which must not ship.
 const INJECTED_BUGS_MARKER: &[u8] = concat!("known bugs are ", "built in").as_bytes();
 
-/// Builds and writes `metastore-VERSION-linux-ARCH.tar.gz` into `out`, and then a `.deb` and an `.rpm` of it.
-pub(crate) fn run(out: &Path, prebuilt: Option<&Path>, is_archive_only: bool) -> anyhow::Result<()> {
-    if let Some(program) =
-        packages::PROGRAMS.iter().find(|program| !is_archive_only && !tools::on_path(program))
+/// The flags of `cargo xtask dist`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Dist {
+    /// The output directory.
+    #[arg(long, value_name = "DIR", default_value = "dist")]
+    pub out: PathBuf,
+    /// Pack the binaries in this directory instead of a release build.
+    #[arg(long, value_name = "DIR")]
+    pub binaries: Option<PathBuf>,
+    /// Build no packages. The archive then needs the glibc of this machine.
+    #[arg(long)]
+    pub archive_only: bool,
+    /// Accept the binaries of `cargo test`, which contain the simulator's injected bugs, and compress less. Do not ship the result.
+    #[arg(long, requires_all = ["binaries", "out"])]
+    pub test_build: bool,
+}
+
+/// Writes `metastore-VERSION-linux-ARCH.tar.gz`, and then a `.deb` and an `.rpm` of it.
+pub(crate) fn run(dist: &Dist) -> anyhow::Result<()> {
+    if !dist.archive_only
+        && let Some(program) = packages::PROGRAMS.iter().find(|program| !tools::on_path(program))
     {
         bail!(
             "the packages need {program}: apt-get install binutils dpkg lintian rpm, or pass --archive-only"
         );
     }
-    let archive = write(out, prebuilt)?;
+
+    let binaries = dist.binaries.clone().map_or_else(shipped::build_release, Ok)?;
+    if !dist.test_build {
+        BINARIES.iter().try_for_each(|binary| reject_injected_bugs(&binaries.join(binary)))?;
+    }
+
+    let out = tools::root().join(&dist.out);
+    let compression = if dist.test_build { Compression::Fast } else { Compression::Best };
+    let archive = write_archive(&out, &binaries, compression)?;
     println!("{}", archive.display());
-    if !is_archive_only {
-        let tree = tempfile::tempdir()?;
-        tools::run(
-            tools::program("tar", &["--strip-components=1", "-xpf"]).arg(&archive).current_dir(&tree),
-        )?;
-        for package in packages::write(tree.path(), &tools::root().join(out), packages::Compression::Best)? {
-            println!("{}", package.display());
-        }
+    if dist.archive_only {
+        return Ok(());
+    }
+
+    let tree = tempfile::tempdir()?;
+    tools::run(tools::program("tar", &["--strip-components=1", "-xpf"]).arg(&archive).current_dir(&tree))?;
+    for package in packages::write(tree.path(), &out, compression)? {
+        println!("{}", package.display());
     }
     Ok(())
 }
 
-/// Writes the archive with the binaries in `prebuilt`, or else with a release build, and returns its path. The archive
-/// gets its final name only after it has passed its check.
-pub(crate) fn write(out: &Path, prebuilt: Option<&Path>) -> anyhow::Result<PathBuf> {
-    let root = tools::root();
-    let binaries = prebuilt.map_or_else(shipped::build_release, |dir| Ok(dir.to_owned()))?;
-    for binary in BINARIES {
-        reject_injected_bugs(&binaries.join(binary))?;
-    }
+/// Returns the archive's path. The archive gets its final name only after it has passed its check.
+fn write_archive(out: &Path, binaries: &Path, compression: Compression) -> anyhow::Result<PathBuf> {
     let name = format!("metastore-{}-linux-{}", env!("CARGO_PKG_VERSION"), std::env::consts::ARCH);
-    let out = root.join(out);
     let tree = out.join(&name);
     if tree.exists() {
         fs::remove_dir_all(&tree)?;
     }
-    lay_out(&root, &binaries, &flink_plugin::build()?, &tree)?;
+    lay_out(&tools::root(), binaries, &flink_plugin::build()?, &tree)?;
     write_checksums(&tree)?;
+
     let archive = out.join(format!("{name}.tar.gz"));
     let unchecked = out.join(format!("{name}.unchecked"));
     // If this build fails, an earlier archive must not be mistaken for its result.
     if archive.exists() {
         fs::remove_file(&archive)?;
     }
-    pack(&out, &name, &unchecked)?;
+    pack(out, &name, &unchecked, compression)?;
     fs::remove_dir_all(&tree)?;
+
     installed::check_archive(&unchecked)
         .with_context(|| format!("{} failed its check", unchecked.display()))?;
     fs::rename(&unchecked, &archive)?;
@@ -168,10 +189,14 @@ fn write_checksums(tree: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn pack(out: &Path, name: &str, archive: &Path) -> anyhow::Result<()> {
+fn pack(out: &Path, name: &str, archive: &Path, compression: Compression) -> anyhow::Result<()> {
     let archive = archive.to_str().context("the path of the archive is not UTF-8")?;
     let reproducible = ["--sort=name", "--owner=0", "--group=0", "--numeric-owner", "--mtime=@0"];
-    let output = ["--use-compress-program=gzip -n", "-cf", archive, name];
+    let gzip = match compression {
+        Compression::Best => "gzip -n",
+        Compression::Fast => "gzip -n -1",
+    };
+    let output = ["--use-compress-program", gzip, "-cf", archive, name];
     tools::run(tools::program("tar", &reproducible).args(output).current_dir(out))
 }
 

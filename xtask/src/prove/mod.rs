@@ -25,7 +25,7 @@ const DEFAULT_SEEDS: u64 = 300;
 /// The flags of `cargo xtask prove`.
 #[derive(Debug, Clone, Default, clap::Args)]
 #[command(after_help = "Examples:\n  \
-    cargo xtask prove                  every injected bug, then 300 seeds: what every change must pass\n  \
+    cargo xtask prove                  every injected bug, then 300 seeds\n  \
     cargo xtask prove --seeds 5000     more seeds\n  \
     cargo xtask prove --seed 4711      replay one seed, with its events in target/prove/4711.log if it fails\n  \
     cargo xtask prove --controls       only the injected bugs")]
@@ -67,7 +67,7 @@ impl Prove {
     }
 }
 
-/// Runs the default set, which every change must pass.
+/// Runs the default set: every injected bug, and 300 seeds.
 pub(crate) fn check() -> anyhow::Result<()> {
     run(&Prove::default())
 }

@@ -57,7 +57,8 @@ fn run_ci(prove_status: &str) -> (Option<i32>, String) {
         .current_dir(dir.path())
         .env("PROVE_STATUS", prove_status)
         .env_remove("CARGO_TARGET_DIR")
-        .env_remove("METASTORE_BIN")
+        // With binaries, the script builds nothing.
+        .env("METASTORE_BIN", "target/debug")
         .output()
         .unwrap();
     (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())

@@ -1,4 +1,4 @@
-//! Sizes long test campaigns: small in plain `cargo test`, full in CI and `cargo xtask check`. `ROUNDS` and `SEED` override
+//! Sizes long test campaigns: small in plain `cargo test`, full in `.ci/run --full` and `cargo xtask check`. `ROUNDS` and `SEED` override
 //! a campaign's length and seed.
 
 use std::str::FromStr;

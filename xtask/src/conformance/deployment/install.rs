@@ -1,4 +1,4 @@
-//! Installs Metastore with `cargo install` or from the release archive, and checks that it runs a job outside the checkout.
+//! Installs Metastore with `cargo install`, and checks that it runs a job outside the checkout.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use super::{Outcome, eventually, run_hello, skip_without};
 use crate::conformance::output_dir;
 use crate::installed::{check_allocator, user_command};
 use crate::shipped::{BINARIES, prebuilt};
-use crate::{dist, tools};
+use crate::tools;
 
 /// Installs the checkout's last commit into `target/conformance/installed`, and runs a job with the result.
 /// If `METASTORE_BIN` names a directory of prebuilt binaries, it uses those and skips the installation.
@@ -55,13 +55,4 @@ fn cargo_install(work_dir: &Path) -> anyhow::Result<PathBuf> {
     cargo.env("AWS_LC_SYS_NO_JITTER_ENTROPY", "1");
     tools::run(cargo.current_dir(work_dir))?;
     Ok(root.join("bin"))
-}
-
-/// Writes and checks the archive, as `cargo xtask dist` does. `METASTORE_BIN` names the binaries to pack.
-pub(crate) fn from_archive() -> anyhow::Result<Outcome> {
-    if let Some(skipped) = skip_without(&["java", "mvn"]) {
-        return Ok(skipped);
-    }
-    dist::write(&output_dir().join("dist"), prebuilt()?.as_deref())?;
-    Ok(Outcome::Passed)
 }
