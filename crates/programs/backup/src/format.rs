@@ -24,7 +24,10 @@ use records::PackageId;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::storage::{Location, at, failure};
+use crate::{
+    storage::{Location, at, failure},
+    upgrade,
+};
 
 pub(crate) const INDEX: &str = "backup.json";
 pub(crate) const INDEX_CHECKSUM: &str = "backup.json.b3";
@@ -78,8 +81,7 @@ struct Envelope<T> {
 pub struct Index {
     /// When the snapshot was requested, in Unix milliseconds. The clock may have been wrong, so this gives no order.
     pub created_ms: u64,
-    /// One more than the highest number among the backups that the location had. 0 up to release 0.5.0.
-    #[serde(default)]
+    /// One more than the highest number among the backups that the location had.
     pub(crate) sequence: u64,
     /// Backups that the location had before the snapshot was requested: the newest of this cluster, and the unreadable ones.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -159,7 +161,7 @@ impl Index {
                 format!("damaged: it does not match the checksum in {INDEX_CHECKSUM}"),
             ));
         }
-        let index: Self = serde_json::from_slice(&bytes).map_err(damaged)?;
+        let index: Self = upgrade::decode_index(&bytes).map_err(damaged)?;
         index.check_names(&path)?;
         Ok(index)
     }
@@ -183,7 +185,7 @@ impl Index {
 
     /// Returns the content of `backup.json`. Errors name `path`.
     pub(crate) fn encode(&self, path: &Location) -> Result<Vec<u8>, Failure> {
-        // Earlier releases can restore a backup that uses neither option.
+        // An index has the lowest version that can describe its backup.
         let version = if self.encrypted.is_some() || self.shared.is_some() { NEWEST_VERSION } else { 1 };
         let envelope = Envelope { format: FORMAT.to_owned(), version, content: self };
         let mut bytes = serde_json::to_vec_pretty(&envelope).map_err(at(path))?;

@@ -11,6 +11,7 @@
 //! | `reader`, `writer` | reading and verifying a backup; writing, publishing and deleting one |
 //! | `catalog`, `retention` | the names, the list and the order of backups; which of them are kept |
 //! | `format` | the files of one backup, and its index |
+//! | `upgrade` | converting the index of an earlier release |
 //! | `storage`, `encryption` | single files, local or in S3, and their encryption with age |
 
 // `println!` panics on a closed pipe, so all output goes through `ctl_client::show`.
@@ -24,6 +25,7 @@ mod inventory;
 mod reader;
 mod retention;
 mod storage;
+mod upgrade;
 mod writer;
 
 pub use self::{

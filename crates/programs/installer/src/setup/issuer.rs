@@ -40,7 +40,7 @@ fn lifetime(text: &str) -> Result<Duration, String> {
 /// A change in progress. Nothing is written before [`Issuer::save`].
 pub struct Issuer {
     pub(crate) state: State,
-    /// The keys that encrypt secrets. A directory of an earlier release has none.
+    /// The keys that encrypt secrets. Empty if the directory has no key file.
     pub secret_keys: KeyRing,
     /// The keys that dispatchers no longer get.
     pub removed_keys: KeyRing,

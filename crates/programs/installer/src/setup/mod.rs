@@ -15,6 +15,7 @@ mod render;
 mod rotate;
 mod state;
 mod survival;
+mod upgrade;
 
 pub(crate) use cert::Cert;
 pub(crate) use hosts::{HOSTING_PORT, Hosts, PORT_STEP, SEPARATE_JOBMASTERS, parse as parse_host};

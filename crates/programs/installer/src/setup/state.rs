@@ -7,6 +7,8 @@ use ctl_client::exit::Failure;
 use serde::{Deserialize, Serialize};
 use tls_kit::Role;
 
+use super::upgrade;
+
 /// The name of the file in the cluster directory.
 pub(crate) const FILE: &str = "cluster.json";
 /// The default directories on the hosts.
@@ -34,8 +36,7 @@ pub(crate) struct State {
     pub trusted: Vec<u32>,
     /// The number of the CA that signs.
     pub signer: u32,
-    /// True if new nodes get a range for Flink's ports. The cluster of an earlier release keeps its ports.
-    #[serde(default)]
+    /// True if new nodes get a range for Flink's ports.
     pub limits_flink_ports: bool,
     pub processes: Vec<Process>,
     pub users: Vec<User>,
@@ -205,10 +206,12 @@ impl State {
 
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, String> {
         let damaged = |error: serde_json::Error| format!("{error}; restore the directory from a backup");
-        let value: serde_json::Value = serde_json::from_slice(bytes).map_err(damaged)?;
+        let mut value: serde_json::Value = serde_json::from_slice(bytes).map_err(damaged)?;
         if value["v"].as_u64().is_some_and(|version| version > VERSION.into()) {
             return Err("a newer metactl wrote the file; use that version".to_owned());
         }
+
+        upgrade::convert_state(&mut value);
         serde_json::from_value(value).map_err(damaged)
     }
 

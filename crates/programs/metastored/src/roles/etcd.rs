@@ -17,6 +17,7 @@ mod log_rotation;
 mod mapping;
 mod settings;
 mod tls;
+mod upgrade;
 mod urls;
 
 use ::replica::ETCD_VERSION;
@@ -38,6 +39,7 @@ pub(crate) async fn run(words: &[String]) -> anyhow::Result<()> {
         return Ok(());
     }
     let mut settings = merge_sources(given)?;
+    upgrade::keep_directory_of_ignored_key(&mut settings);
     first_start::ignore_after_first_start(&mut settings);
     settings.check_support()?;
     limits::adjust(&mut settings);

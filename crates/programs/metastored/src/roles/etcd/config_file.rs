@@ -8,6 +8,7 @@ use syntax::yaml::{Documents, Node, Pair, ScanError};
 
 use super::flags::{Flag, ValueKind, find, nearest, value};
 use super::settings::{Settings, Source};
+use super::upgrade;
 
 /// The keys whose values are mappings of further keys.
 const SECTIONS: [&str; 7] = [
@@ -40,22 +41,17 @@ pub(crate) fn read(path: &Path, settings: &mut Settings) -> Result<(), ConfigErr
     let text = syntax::text::read(path)
         .map_err(|source| ConfigError::Unreadable { path: path.to_owned(), source })?;
     let mut documents = Documents::new(&text);
-    let first = documents.next_mapping().map_err(|error| yaml_error(path, &error))?;
-    read_mapping(path, &[], &first.unwrap_or_default(), settings)?;
-    while let Ok(Some(later)) = documents.next_mapping() {
-        for pair in later {
-            // Earlier releases read every document, so a member may have its data there.
-            if pair.key == "data-dir"
-                && matches!(&*pair.value, Node::Scalar(dir) if Path::new(dir).join("identity").exists())
-            {
-                read_mapping(path, &[], &[pair], settings)?;
-                continue;
-            }
-            let source = Source::File(path.to_owned(), pair.line);
-            settings
-                .notes
-                .push(format!("{source}: ignoring {}: only the first YAML document counts", pair.key));
-        }
+    let mut first = documents.next_mapping().map_err(|error| yaml_error(path, &error))?.unwrap_or_default();
+    let mut later = Vec::new();
+    while let Ok(Some(pairs)) = documents.next_mapping() {
+        later.extend(pairs);
+    }
+    upgrade::move_data_dir_to_first_document(&mut first, &mut later);
+
+    read_mapping(path, &[], &first, settings)?;
+    for Pair { key, line, .. } in later {
+        let source = Source::File(path.to_owned(), line);
+        settings.notes.push(format!("{source}: ignoring {key}: only the first YAML document counts"));
     }
     Ok(())
 }

@@ -4,7 +4,7 @@
 
 use replica::ReplicaOptions;
 
-use super::settings::{Settings, Source};
+use super::settings::Settings;
 use super::{mapping, urls};
 
 const CLUSTER: &str = "--initial-cluster";
@@ -12,7 +12,6 @@ const PEER_URLS: &str = "--initial-advertise-peer-urls";
 
 /// Removes the stale settings that could keep an initialized member from starting.
 pub(crate) fn ignore_after_first_start(settings: &mut Settings) {
-    keep_directory_of_ignored_key(settings);
     let data_dir = mapping::data_dir(settings);
     let options = ReplicaOptions { data_dir, ..ReplicaOptions::default() };
     let Some((token, name)) = options.stored_names() else { return };
@@ -40,26 +39,6 @@ pub(crate) fn ignore_after_first_start(settings: &mut Settings) {
         if settings.remove(flag) {
             settings.notes.push(format!("ignoring {flag}: the member is already initialized"));
         }
-    }
-}
-
-/// Earlier releases ignored a config file's key if it had capitals or followed a UTF-8 byte order mark. If that key
-/// selects the data directory, applying it now would start an empty member next to the existing data.
-fn keep_directory_of_ignored_key(settings: &mut Settings) {
-    let has_member =
-        |data_dir| ReplicaOptions { data_dir, ..ReplicaOptions::default() }.stored_names().is_some();
-    let flag = if settings.has("--data-dir") { "--data-dir" } else { "--name" };
-    let Some(Source::File(file, line)) = settings.get(flag).map(|given| &given.source) else { return };
-    let name = if flag == "--name" { "default" } else { settings.text("--name") };
-    let earlier = format!("{name}.etcd");
-    let text = std::fs::read_to_string(file).unwrap_or_default();
-    let written = text.lines().nth(line - 1).unwrap_or(flag);
-    let was_ignored = written.starts_with('\u{FEFF}') || !written.contains(flag.trim_start_matches('-'));
-    if was_ignored && has_member(earlier.clone().into()) && !has_member(mapping::data_dir(settings)) {
-        settings
-            .notes
-            .push(format!("ignoring {flag}: this member's data is in {earlier}; move it to apply the key"));
-        settings.replace("--data-dir", earlier);
     }
 }
 
