@@ -17,7 +17,7 @@ const VOTE_EVERY: Duration = Duration::from_millis(VOTE_EVERY_MS);
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// The interval between attempts while the store does not respond, or the calendar is not settled.
 const RETRY_EVERY: Duration = Duration::from_millis(250);
-/// During an upgrade, only some replicas report the time. A process keeps what it knows for this long.
+/// How long a process keeps the cluster's time while the store responds without it.
 const FORGET_AFTER: Duration = Duration::from_secs(60);
 /// A slower exchange does not show precisely enough when the leader read its clock.
 const MAX_ROUND_TRIP_MS: u64 = 2 * PRECISION_MS;
@@ -174,7 +174,7 @@ impl ClusterClock {
         state.is_settled = verdict.is_settled;
     }
 
-    /// Returns to this host's clock once the store has stopped reporting the time, as after a rollback of the replicas.
+    /// Returns to this host's clock once the store has stopped reporting the time, as after a move back to etcd.
     fn forget_if_outdated(&self) {
         let mut state = self.state.lock();
         if state.steady.is_some_and(|(_, received)| received.elapsed() > FORGET_AFTER) {

@@ -29,9 +29,9 @@ impl Now {
 /// The end of a timeout, as a record stores it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Deadline {
-    /// The expected date, which users and earlier releases read.
+    /// The expected date, which users read.
     pub date_ms: u64,
-    /// The steady time at which it passes. An earlier release stores none.
+    /// The steady time at which it passes. `None` if steady time was unknown, and then the date decides.
     pub steady_ms: Option<u64>,
 }
 

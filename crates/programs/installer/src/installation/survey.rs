@@ -122,7 +122,7 @@ pub struct Host {
     /// The digests of the release that `cluster upgrade` has installed, and of one that it has only copied.
     pub(crate) release: Option<String>,
     pub(crate) staged: Option<String>,
-    /// The roles whose restart stops their jobs, because of the installed release, their unit or systemd's version.
+    /// The roles whose restart stops their jobs, because of their unit or systemd's version.
     pub(crate) stops_jobs: BTreeSet<Kind>,
     /// The printed config of each systemd unit.
     pub configs: BTreeMap<Kind, String>,

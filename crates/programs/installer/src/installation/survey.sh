@@ -13,7 +13,6 @@ instance() {
 has_units() { [ -n "$found" ] || systemctl list-unit-files --no-legend 'metastore-*.service' | grep -q .; }
 if [ -x "$server" ] && { [ -z "${METASTORE_UNITS:-}" ] || has_units; }; then
   echo "installed $("$server" --version 2> /dev/null), $(stat -Lc %s "$server") bytes"
-  "$server" conf jobmaster 2> /dev/null | grep -q reattach-timeout || printf 'stops-jobs %s\n' dispatcher jobmaster
   ! has_package || echo package
   installed_digest | sed 's/^/release /'
 fi

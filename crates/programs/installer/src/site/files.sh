@@ -98,7 +98,7 @@ install_secrets() {
   done
   rm -r "$staged"
   sync "$2"
-  # An earlier start-cluster.sh --push has left the keys in the archive, where no unit reads them.
+  # A previous run of start-cluster.sh --push may have left the keys in the archive, where no unit reads them.
   unused=$home/secrets/${2##*/}
   if [ "$(realpath -m "$unused")" != "$(realpath "$2")" ]; then
     keep_unknown_keys "$unused/secrets.key" "$key_ids"

@@ -138,7 +138,7 @@ accepts() {
 has_identity() { if [ -e "$1/identity" ] || has_files "$1/checkpoints"; then echo yes; fi; }
 
 # stored_revision DATA: prints the revision of a stopped replica, or `none` if it has no state. It prints nothing if the
-# replica runs, or if the host's release does not report the revision.
+# replica runs.
 stored_revision() {
   as "$(unit_user replica)" "$server" salvage "$1" 2>&1 > /dev/null |
     sed -n 's/^the state has revision //p; s/.*no checkpoint and no log entry is readable.*/none/p'
