@@ -2,7 +2,7 @@
 //!
 //! A new route needs a rule in `changes.js`, and a new button an entry in `console/tests/controls.js`.
 
-use maud::{Markup, Render, html};
+use maud::{Output, ToHtml, html};
 
 /// A button and its request.
 #[derive(Debug, Default)]
@@ -22,13 +22,13 @@ pub(in crate::console) struct Action {
     pub report: Option<&'static str>,
 }
 
-impl Render for Action {
-    fn render(&self) -> Markup {
+impl ToHtml for Action {
+    fn append_html_to(&self, output: &mut Output) {
         let confirm = Some(&self.confirm).filter(|text| !text.is_empty());
-        html! {
+        output.push(html! {
             button.risky[confirm.is_some()] type="button" aria-label={ (self.label) ": " (self.subject) }
                 data-method=(self.method) data-url=(self.url) data-confirm=[confirm] data-done=(self.done)
                 data-next=[&self.next] data-report=[self.report] { (self.label) }
-        }
+        });
     }
 }

@@ -1,6 +1,6 @@
 //! Draws a job's attempts on a time axis, with one lane for each node.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use records::history::{AttemptOutcome, AttemptSummary};
 
 use super::format::{bytes, duration};
@@ -14,7 +14,7 @@ pub(in crate::console) fn render(
     attempts: &[AttemptSummary],
     start_ms: u64,
     end_ms: u64,
-) -> Markup {
+) -> Html {
     let span = end_ms.saturating_sub(start_ms).max(1);
     // Clocks of nodes differ, so a time may be outside the axis.
     let percent = |at: u64| (at.saturating_sub(start_ms) as f64 * 100.0 / span as f64).min(100.0);

@@ -1,6 +1,6 @@
 //! Formats times, sizes and raw bytes for display. Times are in UTC, as in logs.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 pub(in crate::console) use records::record::approximate_size as bytes;
 use records::time::rfc3339;
 
@@ -18,7 +18,7 @@ pub(in crate::console) fn duration(ms: u64) -> String {
 }
 
 /// Renders an age, with the exact time as its tooltip.
-pub(in crate::console) fn ago(at_ms: u64, now_ms: u64) -> Markup {
+pub(in crate::console) fn ago(at_ms: u64, now_ms: u64) -> Html {
     let age = match now_ms.saturating_sub(at_ms) / 1000 {
         seconds @ 0..60 => format!("{seconds} s"),
         seconds @ 60..3600 => format!("{} min", seconds / 60),

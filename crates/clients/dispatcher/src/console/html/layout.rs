@@ -1,7 +1,7 @@
 //! Renders the document around a page's content.
 
-use axum::response::{Html, IntoResponse, Response};
-use maud::{DOCTYPE, Markup, html};
+use axum::response::{IntoResponse, Response};
+use maud::{DOCTYPE, Html, html};
 
 use super::format::duration;
 use crate::console::assets;
@@ -28,13 +28,13 @@ pub(in crate::console) enum Section {
 pub(in crate::console) struct Page {
     section: Section,
     title: String,
-    content: Markup,
+    content: Html,
     /// The interval at which the browser fetches the page again and updates it in place.
     refresh_ms: Option<u32>,
 }
 
 impl Page {
-    pub(crate) fn new(section: Section, title: impl Into<String>, content: Markup) -> Self {
+    pub(crate) fn new(section: Section, title: impl Into<String>, content: Html) -> Self {
         Self { section, title: title.into(), content, refresh_ms: Some(2000) }
     }
 
@@ -72,11 +72,11 @@ impl Page {
                 }
             }
         };
-        Html(document.into_string()).into_response()
+        axum::response::Html(document.into_string()).into_response()
     }
 }
 
-fn stale_notice(context: &Context) -> Markup {
+fn stale_notice(context: &Context) -> Html {
     html! {
         @if let Some(age_ms) = context.app.stale_ms() {
             p #stale {
@@ -88,7 +88,7 @@ fn stale_notice(context: &Context) -> Markup {
     }
 }
 
-fn top_bar(context: &Context, current: Section) -> Markup {
+fn top_bar(context: &Context, current: Section) -> Html {
     let sections = [
         (Section::Overview, "/ui/", "Overview"),
         (Section::Runs, "/ui/runs", "Runs"),
@@ -131,7 +131,7 @@ fn top_bar(context: &Context, current: Section) -> Markup {
 }
 
 /// The dialog that scripts fill for a confirmation or a result.
-fn dialog() -> Markup {
+fn dialog() -> Html {
     html! {
         dialog #dialog aria-labelledby="dialog-title" aria-describedby="dialog-text" {
             form method="dialog" {

@@ -1,6 +1,6 @@
 //! Renders the elements that the list of nodes and a node's own page share.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use records::keys::encode_segment;
 use records::record::{Cpus, Role, UserRole};
 
@@ -18,18 +18,18 @@ pub(in crate::console) fn roles(roles: &[Role]) -> String {
     roles.iter().map(name).collect::<Vec<_>>().join(", ")
 }
 
-pub(in crate::console) fn slots(node: &LiveNode) -> Markup {
+pub(in crate::console) fn slots(node: &LiveNode) -> Html {
     let total = u64::from(node.record.slots);
     meter("Slots in use", node.used.slots, total, &format!("{} of {total}", node.used.slots))
 }
 
 /// Renders how much of `total` bytes is reserved.
-pub(in crate::console) fn memory(used: u64, total: u64) -> Markup {
+pub(in crate::console) fn memory(used: u64, total: u64) -> Html {
     meter("Memory reserved", used, total, &format!("{} of {}", bytes(used), bytes(total)))
 }
 
 /// Renders how many of `total` thousandths of a CPU are reserved.
-pub(in crate::console) fn cpus(used: u64, total: u64) -> Markup {
+pub(in crate::console) fn cpus(used: u64, total: u64) -> Html {
     meter(
         "CPUs reserved",
         used,
@@ -39,7 +39,7 @@ pub(in crate::console) fn cpus(used: u64, total: u64) -> Markup {
 }
 
 /// Renders the buttons that cordon, drain and reopen a node, if the user may use them.
-pub(in crate::console) fn drain_button(context: &Context, node: &LiveNode) -> Markup {
+pub(in crate::console) fn drain_button(context: &Context, node: &LiveNode) -> Html {
     if !node.record.runs_jobs() || !context.has_role(UserRole::Admin) {
         return html! {};
     }

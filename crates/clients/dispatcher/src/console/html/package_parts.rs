@@ -1,6 +1,6 @@
 //! Renders the elements that the pages about packages and nodes share.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use records::packages::{CopyStatus, PackageStatus};
 
 use super::format::bytes;
@@ -9,7 +9,7 @@ use super::widgets::{meter, tabs};
 use crate::console::context::Context;
 
 /// Renders the heading of the lists of packages and of JARs.
-pub(in crate::console) fn heading(context: &Context) -> Markup {
+pub(in crate::console) fn heading(context: &Context) -> Html {
     let lists = [("Packages", "/ui/packages"), ("Uploaded JARs", "/ui/jars")];
     html! {
         header.page-head {
@@ -28,7 +28,7 @@ pub(in crate::console) fn copy_state(copy: &CopyStatus) -> &'static str {
 }
 
 /// Renders a copy's state, with its progress while the node fetches it.
-pub(in crate::console) fn copy(package: &PackageStatus, copy: &CopyStatus) -> Markup {
+pub(in crate::console) fn copy(package: &PackageStatus, copy: &CopyStatus) -> Html {
     html! {
         (badge(copy_state(copy)))
         @if copy_state(copy) == "FETCHING" {
@@ -38,7 +38,7 @@ pub(in crate::console) fn copy(package: &PackageStatus, copy: &CopyStatus) -> Ma
 }
 
 /// Renders how many of a package's copies are usable.
-pub(in crate::console) fn copies(package: &PackageStatus) -> Markup {
+pub(in crate::console) fn copies(package: &PackageStatus) -> Html {
     let present = package.nodes.iter().filter(|copy| copy_state(copy) == "PRESENT").count();
     let total = package.nodes.len();
     meter("Usable copies", present as u64, total as u64, &format!("{present} of {total}"))

@@ -1,6 +1,6 @@
 //! Splits long lists into pages, whose position is in the URL.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::format::number;
 use crate::console::context::Context;
@@ -11,7 +11,7 @@ pub(in crate::console) const PAGE_ROWS: usize = 25;
 /// One page of a list that is in memory.
 pub(in crate::console) struct Paging<'a, T> {
     pub rows: &'a [T],
-    pub links: Markup,
+    pub links: Html,
 }
 
 impl<'a, T> Paging<'a, T> {
@@ -40,7 +40,7 @@ pub(in crate::console) fn cursor_links(
     context: &Context,
     next: Option<&[u8]>,
     [first, more]: [&str; 2],
-) -> Markup {
+) -> Html {
     let is_first = context.params.bytes("cursor").is_none();
     html! {
         @if !is_first || next.is_some() {

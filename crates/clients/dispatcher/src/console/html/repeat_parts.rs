@@ -1,6 +1,6 @@
 //! Renders what "Run again" says before the user submits: what is gone, and what the run's schedule would do.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use records::ownership::Owned as _;
 use records::schedules::DueState;
 use records::time::rfc3339;
@@ -11,7 +11,7 @@ use crate::console::context::Context;
 use crate::console::data::repeat::{CurrentSchedule, Due, JarSource, Repeat};
 
 /// Renders the warning about code that is gone, or nothing.
-pub(in crate::console) fn missing(repeat: &Repeat) -> Markup {
+pub(in crate::console) fn missing(repeat: &Repeat) -> Html {
     let jar = if let JarSource::Missing(cause) = &repeat.jar { Some(cause) } else { None };
     let causes: Vec<_> = jar.into_iter().chain(&repeat.missing).collect();
     html! { @if !causes.is_empty() {
@@ -21,7 +21,7 @@ pub(in crate::console) fn missing(repeat: &Repeat) -> Markup {
 
 /// Renders the offer to repeat a run through its schedule, which only then records the outcome for the due time. Returns `None`
 /// unless the schedule would start the same run.
-pub(in crate::console) fn through_schedule(context: &Context, repeat: &Repeat) -> Option<Markup> {
+pub(in crate::console) fn through_schedule(context: &Context, repeat: &Repeat) -> Option<Html> {
     let due = repeat.due.as_ref().filter(|_| context.may_change(repeat.job.owned_by()))?;
     let current = due.current.as_ref().filter(|current| current.changed.is_empty())?;
     Some(html! {
@@ -37,7 +37,7 @@ pub(in crate::console) fn through_schedule(context: &Context, repeat: &Repeat) -
 }
 
 /// Renders how the form's run relates to the schedule of the earlier one, or nothing.
-pub(in crate::console) fn outside_schedule(context: &Context, repeat: &Repeat) -> Markup {
+pub(in crate::console) fn outside_schedule(context: &Context, repeat: &Repeat) -> Html {
     let Some(due) = &repeat.due else { return html! {} };
     html! {
         section #due-time .card.form {
@@ -66,11 +66,11 @@ pub(in crate::console) fn outside_schedule(context: &Context, repeat: &Repeat) -
     }
 }
 
-fn link(context: &Context, due: &Due) -> Markup {
+fn link(context: &Context, due: &Due) -> Html {
     html! { a href=(context.schedule_url(&due.schedule)) { (due.schedule) } }
 }
 
-fn state(current: &CurrentSchedule) -> Markup {
+fn state(current: &CurrentSchedule) -> Html {
     let text = match current.state {
         Some(DueState::Finished) => "This due time has succeeded already.",
         Some(DueState::Active) => {

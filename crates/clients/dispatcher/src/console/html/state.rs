@@ -1,6 +1,6 @@
 //! Renders states. Each has a symbol and a word, so that none depends on its colour.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// What a state means to the user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,16 +54,16 @@ impl Tone {
 }
 
 /// Renders the symbol of a tone. It is decorative: the caller adds the word.
-fn symbol(tone: Tone) -> Markup {
+fn symbol(tone: Tone) -> Html {
     html! { svg.symbol.(tone.class()) viewBox="0 0 16 16" aria-hidden="true" { path d=(tone.path()) {} } }
 }
 
-pub(in crate::console) fn badge(state: &str) -> Markup {
+pub(in crate::console) fn badge(state: &str) -> Html {
     let tone = Tone::of(state);
     html! { span.badge.(tone.class()) { (symbol(tone)) span { (state.to_ascii_lowercase()) } } }
 }
 
 /// Renders the message that a page leads with.
-pub(in crate::console) fn callout(tone: Tone, title: &str, content: Markup) -> Markup {
+pub(in crate::console) fn callout(tone: Tone, title: &str, content: Html) -> Html {
     html! { div #callout .callout.(tone.class()) { (symbol(tone)) div { h2 { (title) } (content) } } }
 }

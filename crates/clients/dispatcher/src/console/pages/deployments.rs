@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use records::deployments::DeploymentHealth;
 use rest_types::DeploymentRow;
 
@@ -71,7 +71,7 @@ impl Filter {
             && (self.team.is_empty() || row.team.as_ref() == Some(&self.team))
     }
 
-    fn form(&self, context: &Context, all: &[DeploymentRow]) -> Markup {
+    fn form(&self, context: &Context, all: &[DeploymentRow]) -> Html {
         let mut teams: BTreeSet<&str> = all.iter().filter_map(|row| row.team.as_deref()).collect();
         if !self.team.is_empty() {
             teams.insert(&self.team);
@@ -95,7 +95,7 @@ impl Filter {
     }
 }
 
-fn row(context: &Context, deployment: &DeploymentRow) -> Markup {
+fn row(context: &Context, deployment: &DeploymentRow) -> Html {
     let problem = deployment.problems.first().map(|problem| problem.describe(context.now_ms));
     let note = problem.as_ref().or(deployment.waiting.as_ref()).or(deployment.failure.as_ref());
     let note = printable(note.and_then(|note| note.lines().next()).unwrap_or_default().as_bytes(), &[]);

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use records::keys::{JarKey, encode_segment};
 use records::ownership::Owned as _;
 use records::packages::{PackageStatus, Sites};
@@ -37,7 +37,7 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
     Ok(Page::new(Section::Packages, "Uploaded JARs", content).render(&context))
 }
 
-fn row(context: &Context, id: &str, jar: &Jar, package: Option<PackageStatus>) -> Markup {
+fn row(context: &Context, id: &str, jar: &Jar, package: Option<PackageStatus>) -> Html {
     let delete = Action {
         label: "Delete",
         method: "DELETE",

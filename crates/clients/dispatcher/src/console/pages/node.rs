@@ -1,7 +1,7 @@
 //! Renders one node: its jobs, its packages and its registration.
 
 use axum::extract::Path;
-use maud::{Markup, html};
+use maud::{Html, html};
 use records::keys::{CopyKey, JarKey, NodeSeenKey, PackageKey};
 use records::names::check_node;
 use records::packages::Sites;
@@ -53,7 +53,7 @@ pub(in crate::console) async fn show(context: Context, Path(name): Path<String>)
 }
 
 /// Says what a drain waits for. Jobs are only counted, because some may belong to private teams.
-fn drain_progress(node: &LiveNode) -> Markup {
+fn drain_progress(node: &LiveNode) -> Html {
     let staying = node.jobs.iter().filter(|job| !job.job.spec.may_move()).count();
     let moving = node.jobs.len() - staying;
     callout(
@@ -74,7 +74,7 @@ fn drain_progress(node: &LiveNode) -> Markup {
     )
 }
 
-async fn departure(context: &Context, name: &String) -> Result<Markup, ApiError> {
+async fn departure(context: &Context, name: &String) -> Result<Html, ApiError> {
     let key = NodeSeenKey::new(name);
     let seen = context.app.fresh(Scope::default().and_key(&key)).await?.get(&key)?;
     let seen = seen.ok_or_else(|| Rejection::not_found(format!("there is no node {name}")))?;
@@ -93,7 +93,7 @@ async fn departure(context: &Context, name: &String) -> Result<Markup, ApiError>
     })
 }
 
-fn registration(node: &LiveNode) -> Markup {
+fn registration(node: &LiveNode) -> Html {
     let Node { roles, version, node_address, java, flink, started_at_ms, .. } = &node.record;
     html! {
         dl.facts {
@@ -118,7 +118,7 @@ fn registration(node: &LiveNode) -> Markup {
     }
 }
 
-fn jobs(context: &Context, node: &LiveNode) -> Markup {
+fn jobs(context: &Context, node: &LiveNode) -> Html {
     let shown: Vec<_> = node.jobs.iter().filter(|job| context.app.audience.shows(&job.job.value)).collect();
     let (paging, hidden) = (Paging::of(context, "jobs", &shown), node.jobs.len() - shown.len());
     html! {
@@ -135,7 +135,7 @@ fn jobs(context: &Context, node: &LiveNode) -> Markup {
     }
 }
 
-fn packages(context: &Context, view: &View, node: &String) -> Result<Markup, Rejection> {
+fn packages(context: &Context, view: &View, node: &String) -> Result<Html, Rejection> {
     let mut held = view.keys::<PackageKey>()?;
     held.retain(|key| matches!(view.created_at(&CopyKey::new(&key.package, node)), Ok(Some(_))));
     let (paging, jars) = (Paging::of(context, "packages", &held), view.all::<JarKey>()?);

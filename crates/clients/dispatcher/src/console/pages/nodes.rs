@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use records::View;
 use records::keys::{CopyKey, PackageKey};
 use records::nodes::{departed, departures_scope};
@@ -85,7 +85,7 @@ fn packages_on(view: &View, packages: &[PackageKey], node: &String) -> usize {
         .count()
 }
 
-fn row(context: &Context, node: &LiveNode, packages: usize) -> Markup {
+fn row(context: &Context, node: &LiveNode, packages: usize) -> Html {
     let (runs_jobs, capacity) = (node.record.runs_jobs(), node.record.capacity());
     html! {
         tr id={ "node-" (node.name) } {
@@ -103,7 +103,7 @@ fn row(context: &Context, node: &LiveNode, packages: usize) -> Markup {
     }
 }
 
-fn departed_row(context: &Context, name: &str, seen: &NodeSeen) -> Markup {
+fn departed_row(context: &Context, name: &str, seen: &NodeSeen) -> Html {
     html! {
         tr {
             td.name.nowrap { a href=(context.node_url(name)) { (name) } small { (node_parts::roles(&seen.roles)) } }

@@ -1,6 +1,6 @@
 //! Renders the jobs that still run during an outage of the store, and what would kill them.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use records::record::UserRole;
 use rest_types::{NodeJobs, RunningJob};
 
@@ -40,7 +40,7 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
     Ok(Page::new(Section::Nodes, "Running jobs", content).refreshed_every(5000).render(&context))
 }
 
-fn row(context: &Context, node: &NodeJobs, job: &RunningJob, may_kill: bool) -> Markup {
+fn row(context: &Context, node: &NodeJobs, job: &RunningJob, may_kill: bool) -> Html {
     let kill = Action {
         label: "Kill",
         method: "POST",

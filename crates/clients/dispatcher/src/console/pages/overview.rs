@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use axum::Extension;
-use maud::{Markup, html};
+use maud::{Html, html};
 use records::deployments::Status;
 use records::health::ClusterVerdict;
 use records::index::is_trusted;
@@ -56,7 +56,7 @@ pub(in crate::console) async fn show(
     Ok(Page::new(Section::Overview, "Overview", content).render(&context))
 }
 
-fn verdict(report: &Report) -> Markup {
+fn verdict(report: &Report) -> Html {
     let verdict = report.health.verdict;
     let title = match verdict {
         ClusterVerdict::Healthy => "The cluster is healthy",
@@ -74,13 +74,13 @@ fn verdict(report: &Report) -> Markup {
     callout(Tone::of(verdict.as_str()), title, reasons)
 }
 
-async fn work(context: &Context) -> Result<Markup, ApiError> {
+async fn work(context: &Context) -> Result<Html, ApiError> {
     let load = load(context).await?;
     let (history, failures) = tokio::try_join!(history(context, &load), failures(context))?;
     let flink = flink_clusters(context).await;
     let waiting = load.jobs.waits.values().map(|wait| wait.count).sum::<usize>() + load.blocked.len();
     let used = load.slots.saturating_sub(load.free_slots);
-    let tile = |name: &str, url: String, figure: u64, detail: Markup| {
+    let tile = |name: &str, url: String, figure: u64, detail: Html| {
         html! { a.tile href=(url) { span { (name) } b { (number(figure)) } small { (detail) } } }
     };
     let oldest = load.jobs.waits.values().map(|wait| wait.oldest.job.admitted_at_ms).min();
@@ -109,7 +109,7 @@ async fn work(context: &Context) -> Result<Markup, ApiError> {
 }
 
 /// Lists the deployments whose problems are newest. It reads the watch cache, and renders nothing if none has one.
-fn unhealthy_deployments(context: &Context) -> Markup {
+fn unhealthy_deployments(context: &Context) -> Html {
     let cache = context.app.mirror.views().borrow().clone();
     let mut all = cache.all::<DeploymentKey>().unwrap_or_default();
     all.retain(|(_, record)| context.app.audience.shows(&record.value));
@@ -134,7 +134,7 @@ fn unhealthy_deployments(context: &Context) -> Markup {
 }
 
 /// Lists the session clusters. Returns nothing without any, or if the dispatcher's store user may not read their leaders.
-async fn flink_clusters(context: &Context) -> Option<Markup> {
+async fn flink_clusters(context: &Context) -> Option<Html> {
     let view = context.app.fresh(FlinkClusters::scope().and_all::<FlinkApplicationKey>()).await.ok()?;
     let applications = view.keys::<FlinkApplicationKey>().ok()?;
     let mut clusters = FlinkClusters::of(&view).ok()?.clusters;
@@ -183,7 +183,7 @@ fn blocked_deployments(context: &Context) -> Vec<(String, String)> {
         .collect()
 }
 
-fn waits(context: &Context, load: &Load) -> Markup {
+fn waits(context: &Context, load: &Load) -> Html {
     let mut groups: Vec<_> = load.jobs.waits.iter().collect();
     groups.sort_by_key(|(_, wait)| wait.oldest.job.admitted_at_ms);
     html! {
@@ -209,7 +209,7 @@ fn waits(context: &Context, load: &Load) -> Markup {
     }
 }
 
-async fn failures(context: &Context) -> Result<Markup, ApiError> {
+async fn failures(context: &Context) -> Result<Html, ApiError> {
     let mut query = Query::new(Kind::Jobs, Order::Newest);
     (query.limit, query.filter.state) = (SHOWN, Some(JobState::Failed));
     let page = search::page(&context.app, &query).await?;
@@ -231,7 +231,7 @@ async fn failures(context: &Context) -> Result<Markup, ApiError> {
     Ok(card("failures", "Recent failures", all, content))
 }
 
-async fn history(context: &Context, load: &Load) -> Result<Markup, ApiError> {
+async fn history(context: &Context, load: &Load) -> Result<Html, ApiError> {
     let wanted = context.params.text("period");
     let period = PERIODS.iter().find(|period| Some(period.id) == wanted.as_deref()).unwrap_or(&PERIODS[0]);
     let (buckets, status) = tokio::join!(
@@ -252,7 +252,7 @@ async fn history(context: &Context, load: &Load) -> Result<Markup, ApiError> {
     Ok(card("history", "Runs over time", tabs("Period", periods), content))
 }
 
-fn replicas(report: &Report) -> Markup {
+fn replicas(report: &Report) -> Html {
     // A replica may still remember a leader that has lost its quorum.
     let has_quorum = report.health.verdict != ClusterVerdict::NoQuorum;
     let members = match &report.members {

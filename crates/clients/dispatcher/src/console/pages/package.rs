@@ -1,7 +1,7 @@
 //! Renders one package: its copies, what holds it, its files, and the buttons that check and remove it.
 
 use axum::extract::Path;
-use maud::{Markup, html};
+use maud::{Html, html};
 use records::keys::{ManifestKey, PackageKey, encode_value};
 use records::ownership::Owned as _;
 use records::packages::{HolderKind, PackageHolder, PackageStatus, Refs, package_status, refs};
@@ -48,7 +48,7 @@ pub(in crate::console) async fn show(
     Ok(Page::new(Section::Packages, id.to_string(), content).refreshed_every(1000).render(&context))
 }
 
-fn problem(package: &PackageStatus) -> Markup {
+fn problem(package: &PackageStatus) -> Html {
     let (title, text) = match package.status {
         "LOST" => (
             "No live node has an intact copy",
@@ -68,7 +68,7 @@ fn problem(package: &PackageStatus) -> Markup {
     callout(Tone::of(package.status), title, html! { p { (text) } })
 }
 
-fn actions(context: &Context, id: &PackageId, package: &Package, refs: &Refs) -> Markup {
+fn actions(context: &Context, id: &PackageId, package: &Package, refs: &Refs) -> Html {
     let url = context.package_url("/icp", id);
     let check = |label, repair: bool| Action {
         label,
@@ -111,7 +111,7 @@ fn actions(context: &Context, id: &PackageId, package: &Package, refs: &Refs) ->
     }
 }
 
-fn copies(context: &Context, package: &PackageStatus) -> Markup {
+fn copies(context: &Context, package: &PackageStatus) -> Html {
     let mut copies: Vec<_> = package.nodes.iter().collect();
     copies.sort_by_cached_key(|copy| Tone::of(copy_state(copy)));
     let paging = Paging::of(context, "page", &copies);
@@ -128,7 +128,7 @@ fn copies(context: &Context, package: &PackageStatus) -> Markup {
     html! { (table("Copies", &["Node", "State", "In use by", "Error"], rows)) (paging.links) }
 }
 
-fn holders(context: &Context, refs: &Refs) -> Markup {
+fn holders(context: &Context, refs: &Refs) -> Html {
     let paging = Paging::of(context, "jobs", &refs.jobs);
     let held = Paging::of(context, "holders", &refs.held_by);
     html! {
@@ -159,7 +159,7 @@ fn holders(context: &Context, refs: &Refs) -> Markup {
     }
 }
 
-async fn files(context: &Context, package: &Package) -> Result<Markup, ApiError> {
+async fn files(context: &Context, package: &Package) -> Result<Html, ApiError> {
     let unknown = || empty("The list of files is not known yet.", "");
     let Some(digest) = package.manifest.clone() else { return Ok(unknown()) };
     let view = context.app.fresh(Scope::default().and_manifest(&digest)).await?;

@@ -1,6 +1,6 @@
 //! Renders the versions of all packages against the nodes that hold them.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use records::keys::PackageKey;
 use records::nodes::live_nodes;
 use records::packages::{PackageHolder, PackageStatus, Sites};
@@ -41,7 +41,7 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
         .rows
         .iter()
         .map(|(key, _)| Ok(row(&context, &key.package, &sites.status(&view, &key.package)?, &nodes)));
-    let rows = rows.collect::<Result<Vec<Markup>, Rejection>>()?;
+    let rows = rows.collect::<Result<Vec<Html>, Rejection>>()?;
     let content = html! {
         (package_parts::heading(&context))
         form #filters .filters role="search" data-keep data-filters {
@@ -63,7 +63,7 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
     Ok(Page::new(Section::Packages, "Packages", content).render(&context))
 }
 
-fn row(context: &Context, package_id: &PackageId, package: &PackageStatus, nodes: &[String]) -> Markup {
+fn row(context: &Context, package_id: &PackageId, package: &PackageStatus, nodes: &[String]) -> Html {
     html! {
         tr id={ "package-" (package.op) } {
             td.name { a href=(context.package_url("/ui/packages", package_id)) { (package_id) } }

@@ -1,6 +1,6 @@
 //! Renders the quotas with their use, and for an admin the form that sets one.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use records::keys::encode_segment;
 use records::quotas::DEFAULT;
 use records::record::{Cpus, UserRole};
@@ -44,7 +44,7 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
     Ok(Page::new(Section::Quotas, "Quotas", content).render(&context))
 }
 
-fn row(context: &Context, QuotaRow { user, inherited, caps, used, waiting, .. }: &QuotaRow) -> Markup {
+fn row(context: &Context, QuotaRow { user, inherited, caps, used, waiting, .. }: &QuotaRow) -> Html {
     let delete = Action {
         label: "Delete",
         method: "DELETE",

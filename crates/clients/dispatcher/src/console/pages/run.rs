@@ -2,7 +2,7 @@
 
 use axum::extract::Path;
 use flink_api::mask::HIDDEN;
-use maud::{Markup, html};
+use maud::{Html, html};
 use records::history::{AttemptSummary, JobFailure};
 use records::keys::encode_segment;
 use records::ownership::Owned as _;
@@ -85,7 +85,7 @@ async fn show(context: &Context, id: &JobId) -> PageResult {
     Ok(page.refreshed_every(if state.is_terminal() { 5000 } else { 1000 }).render(context))
 }
 
-fn actions(context: &Context, run: &RunDetails) -> Markup {
+fn actions(context: &Context, run: &RunDetails) -> Html {
     let (id, job, has_ended) = (&run.job.id, &run.job.job.value, run.job.state().is_terminal());
     let cancel = |label, query: &str, confirm: &str| Action {
         label,
@@ -140,7 +140,7 @@ fn actions(context: &Context, run: &RunDetails) -> Markup {
     }
 }
 
-fn failure(failure: &JobFailure) -> Markup {
+fn failure(failure: &JobFailure) -> Html {
     let content = html! {
         p { (failure.summary) }
         @if !failure.summary.contains(failure.text.trim()) { pre tabindex="0" { (failure.text) } }
@@ -148,7 +148,7 @@ fn failure(failure: &JobFailure) -> Markup {
     callout(Tone::Bad, &format!("The run failed with {}", failure.class), content)
 }
 
-fn task_managers(context: &Context, run: &RunDetails) -> Markup {
+fn task_managers(context: &Context, run: &RunDetails) -> Html {
     let rows = html! { @for it in &run.task_managers {
         tr {
             td { a href=(context.url(&format!("/ui/jobs/{}", it.job))) { (it.name) } }
@@ -164,7 +164,7 @@ fn task_managers(context: &Context, run: &RunDetails) -> Markup {
     } }
 }
 
-fn standby_job_manager(context: &Context, run: &RunDetails) -> Markup {
+fn standby_job_manager(context: &Context, run: &RunDetails) -> Html {
     let Some(standby) = &run.standby_job_manager else { return html! {} };
     let row = html! { tr {
         td { a href=(context.url(&format!("/ui/jobs/{}", standby.job))) { (standby.name) } }
@@ -176,7 +176,7 @@ fn standby_job_manager(context: &Context, run: &RunDetails) -> Markup {
     card("standby", title, html! {}, table(title, &["Process", "State", "Node", "Last failure"], row))
 }
 
-fn snapshots(context: &Context, job: &Job) -> Markup {
+fn snapshots(context: &Context, job: &Job) -> Html {
     let snapshots = &job.snapshots;
     let checkpoint = snapshots.checkpoint.iter().map(|it| ("checkpoint", it));
     let rows = html! { @for (kind, it) in checkpoint.chain(snapshots.savepoints.iter().rev().map(|it| ("savepoint", it))) {
@@ -203,7 +203,7 @@ fn shown_attempt<'a>(context: &Context, run: &'a RunDetails) -> Option<&'a Attem
 }
 
 /// Renders the frame that `output.js` fills.
-fn output(context: &Context, run: &RunDetails) -> Markup {
+fn output(context: &Context, run: &RunDetails) -> Html {
     let Some(attempt) = shown_attempt(context, run) else {
         return card(
             "output-card",
@@ -241,7 +241,7 @@ fn output(context: &Context, run: &RunDetails) -> Markup {
     card("output-card", &format!("Output of attempt {number}"), aside, content)
 }
 
-fn events(run: &RunDetails) -> Markup {
+fn events(run: &RunDetails) -> Html {
     let start_ms = run.job.job.admitted_at_ms;
     html! {
         ol.events {
@@ -252,7 +252,7 @@ fn events(run: &RunDetails) -> Markup {
     }
 }
 
-fn request(context: &Context, id: &JobId, job: &Job) -> Markup {
+fn request(context: &Context, id: &JobId, job: &Job) -> Html {
     let (spec, shows_inputs) = (&job.spec, context.may_see_inputs(job.owned_by()));
     let package =
         |package_id| html! { a href=(context.package_url("/ui/packages", package_id)) { (package_id) } " " };
@@ -306,7 +306,7 @@ fn request(context: &Context, id: &JobId, job: &Job) -> Markup {
 }
 
 /// Lists the configuration keys for which `name_of` has a name.
-fn settings(title: &str, spec: &JobSpec, shows_values: bool, name_of: fn(&str) -> Option<&str>) -> Markup {
+fn settings(title: &str, spec: &JobSpec, shows_values: bool, name_of: fn(&str) -> Option<&str>) -> Html {
     let shown: Vec<_> = spec
         .configuration
         .iter()

@@ -1,6 +1,6 @@
 //! Renders the list of runs, newest first. Its filters, search and page are in the URL.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use records::applications::TaskManagerRow;
 use records::listing::{Kind, Order, Query, Row};
 use records::ownership::Owned as _;
@@ -63,7 +63,7 @@ fn query(context: &Context) -> Result<Query, ApiError> {
     Ok(query)
 }
 
-async fn list(context: &Context) -> Result<Markup, ApiError> {
+async fn list(context: &Context) -> Result<Html, ApiError> {
     let query = query(context)?;
     let (page, is_cut) = match context.params.text("q") {
         Some(start) => search::by_id(&context.app, &query, &start).await?,
@@ -88,7 +88,7 @@ async fn list(context: &Context) -> Result<Markup, ApiError> {
     })
 }
 
-fn row(context: &Context, row: &Row, processes: &[TaskManagerRow], view: &View) -> Markup {
+fn row(context: &Context, row: &Row, processes: &[TaskManagerRow], view: &View) -> Html {
     let job = row.job.as_ref().map(|job| &job.job.value);
     let end_ms = job.and_then(|job| job.ended_at_ms).unwrap_or(context.now_ms);
     let reason = row.reason(view, context.now_ms);
@@ -112,7 +112,7 @@ fn row(context: &Context, row: &Row, processes: &[TaskManagerRow], view: &View) 
 }
 
 /// Renders the JobManager of an application, and its `others`.
-fn processes(context: &Context, row: &Row, others: &[TaskManagerRow]) -> Markup {
+fn processes(context: &Context, row: &Row, others: &[TaskManagerRow]) -> Html {
     let process = |name: &str, job: &JobId, state: &str, node: Option<&str>| {
         html! {
             li { a href=(context.job_url(job)) { (name) } (badge(state)) span.muted { (node.unwrap_or_default()) } }
@@ -129,7 +129,7 @@ fn processes(context: &Context, row: &Row, others: &[TaskManagerRow]) -> Markup 
     }
 }
 
-fn filters(context: &Context) -> Markup {
+fn filters(context: &Context) -> Html {
     let value = |name| context.params.text(name).unwrap_or_default();
     let (state, since) = (value("state").to_ascii_uppercase(), value("since"));
     let text = |name, example: &str| html! { input name=(name) value=(value(name)) placeholder=(example) spellcheck="false"; };

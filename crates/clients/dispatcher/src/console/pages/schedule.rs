@@ -1,7 +1,7 @@
 //! Renders one schedule: its state, its failed due times, its recent runs and skips, its settings, and the form of a backfill.
 
 use axum::extract::Path;
-use maud::{Markup, html};
+use maud::{Html, html};
 use records::record::ScheduleEntry;
 use records::schedules::{ScheduleStatus, policy_fields};
 use rest_types::{ScheduleDetails, ScheduleRow};
@@ -59,7 +59,7 @@ fn action(context: &Context, name: &str, label: &'static str, route: &str, confi
     }
 }
 
-fn failed(context: &Context, details: &ScheduleDetails, may_change: bool) -> Markup {
+fn failed(context: &Context, details: &ScheduleDetails, may_change: bool) -> Html {
     let post = |label, route: &str, confirm: &str| action(context, &details.row.name, label, route, confirm);
     let actions = html! {
         @if may_change {
@@ -79,7 +79,7 @@ fn failed(context: &Context, details: &ScheduleDetails, may_change: bool) -> Mar
     card("failed", "Failed due times", actions, table("Failed due times", &["Due", "Count"], rows))
 }
 
-fn actions(context: &Context, row: &ScheduleRow) -> Markup {
+fn actions(context: &Context, row: &ScheduleRow) -> Html {
     let post = |label, route: &str, confirm: &str| action(context, &row.name, label, route, confirm);
     let delete = post("Delete", "", "It starts no more runs. Its active runs go on.");
     html! {
@@ -95,7 +95,7 @@ fn actions(context: &Context, row: &ScheduleRow) -> Markup {
     }
 }
 
-fn entry(context: &Context, entry: &ScheduleEntry) -> Markup {
+fn entry(context: &Context, entry: &ScheduleEntry) -> Html {
     html! {
         tr {
             td { (utc(entry.due)) @if entry.last_due != entry.due { " to " (utc(entry.last_due)) } }
@@ -109,7 +109,7 @@ fn entry(context: &Context, entry: &ScheduleEntry) -> Markup {
     }
 }
 
-fn facts(details: &ScheduleDetails) -> Markup {
+fn facts(details: &ScheduleDetails) -> Html {
     html! {
         dl.facts {
             (fact("Next due times", html! {

@@ -1,7 +1,7 @@
 //! Renders the list of schedules, and for a submitter the form that creates one from an uploaded JAR or a package.
 
 use kv_client::Stored;
-use maud::{Markup, html};
+use maud::{Html, html};
 use records::keys::JarKey;
 use records::ownership::Owned as _;
 use records::record::Jar;
@@ -43,7 +43,7 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
     Ok(Page::new(Section::Schedules, "Schedules", content).render(&context))
 }
 
-fn row(context: &Context, schedule: &ScheduleRow) -> Markup {
+fn row(context: &Context, schedule: &ScheduleRow) -> Html {
     html! {
         tr id={ "schedule-" (schedule.name) } {
             td.name { a href=(context.schedule_url(&schedule.name)) { (schedule.name) } }
@@ -60,7 +60,7 @@ fn row(context: &Context, schedule: &ScheduleRow) -> Markup {
     }
 }
 
-fn form(context: &Context, jars: &[(JarKey, Stored<Jar>)], package_names: &Markup) -> Markup {
+fn form(context: &Context, jars: &[(JarKey, Stored<Jar>)], package_names: &Html) -> Html {
     html! {
         form #create-schedule .card.form method="dialog" autocomplete="off" data-keep {
             h2 { "Create a schedule" }

@@ -1,6 +1,6 @@
 //! Renders the names of the secrets, and for a submitter the form that puts one.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use records::keys::encode_segment;
 use rest_types::SecretRow;
 
@@ -47,7 +47,7 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
     Ok(Page::new(Section::Secrets, "Secrets", content).render(&context))
 }
 
-fn row(context: &Context, secret: &SecretRow) -> Markup {
+fn row(context: &Context, secret: &SecretRow) -> Html {
     let delete = Action {
         label: "Delete",
         method: "DELETE",

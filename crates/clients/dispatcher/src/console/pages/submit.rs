@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use flink_api::RestError;
 use http::StatusCode;
 use kv_client::Stored;
-use maud::{Markup, html};
+use maud::{Html, html};
 use records::keys::{JarKey, PackageKey};
 use records::ownership::Owned as _;
 use records::record::{Jar, Mode, PackageOrigin, PackageRef, PackageState, RunOptions, StatedRequest};
@@ -81,7 +81,7 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
     let draft = Box::pin(draft(&context, &view)).await?;
     let title =
         draft.source.as_ref().map_or("Submit a run".to_owned(), |it| format!("Run {} again", it.job.trigger));
-    let page = |content: Markup| {
+    let page = |content: Html| {
         let content = html! { header.page-head { h1 { (title) } } (content) };
         Page::new(Section::Runs, "Submit a run", content).without_refresh().render(&context)
     };
@@ -145,7 +145,7 @@ fn jar_fields(
     draft: &Draft,
     jars: &[(JarKey, Stored<Jar>)],
     chosen: Option<&JarKey>,
-) -> Markup {
+) -> Html {
     let mut jars = Vec::from_iter(jars);
     jars.sort_by_key(|(key, jar)| Reverse((Some(key) == chosen, jar.uploaded_at_ms)));
     let source = draft.source.as_ref().map(|repeat| &repeat.jar);
@@ -182,7 +182,7 @@ fn jar_fields(
 }
 
 /// Renders the list of packages that a form suggests, newest first.
-pub(super) fn package_names(view: &View) -> Result<Markup, Rejection> {
+pub(super) fn package_names(view: &View) -> Result<Html, Rejection> {
     let mut packages = view.all::<PackageKey>()?;
     packages.retain(|(_, package)| {
         package.state == PackageState::Ready
@@ -195,11 +195,11 @@ pub(super) fn package_names(view: &View) -> Result<Markup, Rejection> {
     })
 }
 
-fn pairs(name: &str, pairs: &BTreeMap<String, String>) -> Markup {
+fn pairs(name: &str, pairs: &BTreeMap<String, String>) -> Html {
     html! { textarea name=(name) rows="2" spellcheck="false" { @for (key, value) in pairs { (key) "=" (value) "\n" } } }
 }
 
-fn resources(options: &RunOptions) -> Markup {
+fn resources(options: &RunOptions) -> Html {
     let input =
         |name: &str, value: Option<String>| html! { input name=(name) value=[value] spellcheck="false"; };
     html! {
@@ -227,7 +227,7 @@ fn resources(options: &RunOptions) -> Markup {
     }
 }
 
-fn options(stated: &StatedRequest) -> Markup {
+fn options(stated: &StatedRequest) -> Html {
     let configuration = stated.flink_configuration.clone().unwrap_or_default();
     let is_used =
         stated.entry_class.is_some() || stated.parallelism.is_some() || stated.savepoint_path.is_some();

@@ -1,6 +1,6 @@
 //! Renders the teams with their members, and for an admin the people who have signed in.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use records::keys::encode_segment;
 use records::record::UserRole;
 use rest_types::{PersonRow, TeamRow};
@@ -26,7 +26,7 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
     Ok(Page::new(Section::Teams, "Teams", content).render(&context))
 }
 
-fn team_card(context: &Context, TeamRow { name, private, members, .. }: &TeamRow) -> Markup {
+fn team_card(context: &Context, TeamRow { name, private, members, .. }: &TeamRow) -> Html {
     let (id, title) =
         (format!("team-{name}"), if *private { format!("{name} (private)") } else { name.clone() });
     let Some(members) = members else {
@@ -59,7 +59,7 @@ fn team_card(context: &Context, TeamRow { name, private, members, .. }: &TeamRow
     card(&id, &title, html! { a href=(context.url_with("/ui/runs", &[("team", name)])) { "Runs" } }, content)
 }
 
-fn people_card(context: &Context, people: &[PersonRow]) -> Markup {
+fn people_card(context: &Context, people: &[PersonRow]) -> Html {
     let paging = Paging::of(context, "people", people);
     let rows = html! {
         @for person in paging.rows {

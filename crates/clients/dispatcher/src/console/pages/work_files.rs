@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use flink_api::RestError;
-use maud::{Markup, html};
+use maud::{Html, html};
 use records::JobId;
 use records::ownership::Owned as _;
 use records::record::{Job, JobKind};
@@ -20,7 +20,7 @@ const MAX_ROWS: usize = 100;
 const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Lists the directory that the parameter `files` names, for a user who may read it.
-pub(super) async fn render(context: &Context, id: &JobId, job: &Job, attempt: u32) -> Markup {
+pub(super) async fn render(context: &Context, id: &JobId, job: &Job, attempt: u32) -> Html {
     // During an outage, the user's rights may be stale.
     let is_online = context.app.online.is_none() && context.app.contact.outage_ms().is_none();
     if !is_online || job.kind != JobKind::Process || !context.may_see_inputs(job.owned_by()) {
@@ -47,7 +47,7 @@ fn directory_url(context: &Context, path: &str) -> String {
     context.here_with("files", path) + "#files"
 }
 
-fn entries(context: &Context, id: &JobId, path: &WorkPath, files: &WorkFiles) -> Markup {
+fn entries(context: &Context, id: &JobId, path: &WorkPath, files: &WorkFiles) -> Html {
     let route = format!("/jobs/{id}/attempts/{}/files", files.attempt);
     let rows = html! { @for entry in &files.entries {
         @let name = html! { bdi { (printable(entry.path.as_bytes(), &[])) } };

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use records::progress::Totals;
 use records::time::rfc3339;
 
@@ -115,7 +115,7 @@ impl<'a> Window<'a> {
 }
 
 /// Renders a plot, with its current values as the legend.
-pub(in crate::console) fn render(plot: &Plot, window: &Window<'_>) -> Markup {
+pub(in crate::console) fn render(plot: &Plot, window: &Window<'_>) -> Html {
     let values = plot.series.iter().flat_map(|(_, value_of)| window.points.iter().filter_map(value_of));
     html! {
         figure.plot id={ "plot-" (plot.id) } {
@@ -139,7 +139,7 @@ pub(in crate::console) fn render(plot: &Plot, window: &Window<'_>) -> Markup {
     }
 }
 
-fn draw(plot: &Plot, window: &Window<'_>, highest: f64) -> Markup {
+fn draw(plot: &Plot, window: &Window<'_>, highest: f64) -> Html {
     let (top, labels) = plot.unit.axis(highest);
     let minutes = window.length_ms / 60_000;
     let times = [
@@ -168,7 +168,7 @@ fn draw(plot: &Plot, window: &Window<'_>, highest: f64) -> Markup {
 }
 
 /// Renders columns that show the values of their last sample under the pointer.
-fn tooltips(plot: &Plot, window: &Window<'_>) -> Markup {
+fn tooltips(plot: &Plot, window: &Window<'_>) -> Html {
     let column = |point: &Totals| ((window.position(point.at) * TOOLTIPS as f64) as u64).min(TOOLTIPS - 1);
     let width = WIDTH / TOOLTIPS as f64;
     html! {

@@ -1,6 +1,6 @@
 //! Draws runs over time as stacked bars.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::round_up;
 use crate::console::context::Context;
@@ -13,7 +13,7 @@ const HEIGHT: f64 = 128.0;
 const SERIES: [(&str, &str); 4] =
     [("finished", "good"), ("canceled", "neutral"), ("failed", "bad"), ("not ended", "active")];
 
-pub(in crate::console) fn render(context: &Context, period: &Period, buckets: &[Bucket]) -> Markup {
+pub(in crate::console) fn render(context: &Context, period: &Period, buckets: &[Bucket]) -> Html {
     let highest = buckets.iter().map(|bucket| bucket.counts.iter().sum()).max().unwrap_or(0);
     let scale = round_up(highest);
     let totals: [u64; 4] = std::array::from_fn(|at| buckets.iter().map(|bucket| bucket.counts[at]).sum());
@@ -43,7 +43,7 @@ pub(in crate::console) fn render(context: &Context, period: &Period, buckets: &[
 }
 
 /// Draws one bar. `actions.js` opens its URL on a click; the filters of the list offer the same to keyboards.
-fn bar(context: &Context, bucket: &Bucket, at: usize, bars: usize, scale: u64) -> Markup {
+fn bar(context: &Context, bucket: &Bucket, at: usize, bars: usize, scale: u64) -> Html {
     // The first percents are left to the scale.
     let step = 95.0 / bars as f64;
     let (x, width) = (format!("{:.2}%", 5.0 + step * at as f64), format!("{:.2}%", step * 0.8));

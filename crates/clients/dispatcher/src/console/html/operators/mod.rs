@@ -5,7 +5,7 @@ mod layout;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use records::progress::OperatorSample;
 
 use self::layout::Row;
@@ -33,7 +33,7 @@ const COLUMNS: [&str; 9] = [
 ];
 
 /// Renders the card of the operators.
-pub(in crate::console) fn render(operators: &[OperatorSample]) -> Markup {
+pub(in crate::console) fn render(operators: &[OperatorSample]) -> Html {
     let (mut indexes, mut inputs) = (BTreeMap::new(), Vec::<Vec<usize>>::new());
     for (index, operator) in operators.iter().enumerate() {
         inputs.push(operator.inputs.iter().filter_map(|id| indexes.get(id).copied()).collect());
@@ -71,7 +71,7 @@ fn describe_inputs(operators: &[OperatorSample], inputs: &[usize]) -> String {
 }
 
 /// Draws one row of the graph, which is stretched to the row's height. Lanes are 2 units apart, and the row is 4 high.
-fn flow(row: &Row, lanes: usize, description: &str) -> Markup {
+fn flow(row: &Row, lanes: usize, description: &str) -> Html {
     let x = |lane: &usize| 2 * lane + 1;
     let (own, mut edges) = (x(&row.lane), String::new());
     for lane in row.passing.iter().map(x) {
@@ -95,7 +95,7 @@ fn flow(row: &Row, lanes: usize, description: &str) -> Markup {
     }
 }
 
-fn cells(operator: &OperatorSample) -> Markup {
+fn cells(operator: &OperatorSample) -> Html {
     let share = |name, share: Option<f64>| match share {
         Some(share) => meter(name, (share * 100.0).round() as u64, 100, &percent(share)),
         None => html! { span.muted { "–" } },

@@ -1,6 +1,6 @@
 //! Links to the logs of each process of a deployment's job.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use records::JobId;
 use records::record::{JobKind, JobState};
 
@@ -9,7 +9,7 @@ use crate::console::data::processes::Processes;
 use crate::console::html::{badge, card, table};
 
 /// Renders the card that lists the processes.
-pub(super) fn render(context: &Context, processes: &Processes) -> Markup {
+pub(super) fn render(context: &Context, processes: &Processes) -> Html {
     let Processes { id, job, task_managers } = processes;
     let is_in_session = job.kind == JobKind::SessionJob;
     let name = match job.is_application() {

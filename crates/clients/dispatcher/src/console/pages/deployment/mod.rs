@@ -5,7 +5,7 @@ mod progress;
 mod scaling;
 
 use axum::extract::Path;
-use maud::{Markup, html};
+use maud::{Html, html};
 use records::deployments::{Status, policy_fields};
 use rest_types::{DeploymentDetails, GenerationRow};
 
@@ -79,7 +79,7 @@ fn action(context: &Context, name: &str, label: &'static str, route: &str, confi
     }
 }
 
-fn actions(context: &Context, details: &DeploymentDetails) -> Markup {
+fn actions(context: &Context, details: &DeploymentDetails) -> Html {
     let row = &details.row;
     let post = |label, route, confirm| action(context, &row.name, label, route, confirm);
     let delete = post(
@@ -99,7 +99,7 @@ fn actions(context: &Context, details: &DeploymentDetails) -> Markup {
     }
 }
 
-fn generation(context: &Context, details: &DeploymentDetails, generation: &GenerationRow) -> Markup {
+fn generation(context: &Context, details: &DeploymentDetails, generation: &GenerationRow) -> Html {
     let (row, number) = (&details.row, generation.number);
     let confirm = "A new generation runs this one's JAR and settings, with the current state.";
     let back = action(context, &row.name, "Roll back", &format!("/rollback?to={number}"), confirm);
@@ -120,7 +120,7 @@ fn generation(context: &Context, details: &DeploymentDetails, generation: &Gener
     }
 }
 
-fn facts(context: &Context, details: &DeploymentDetails) -> Markup {
+fn facts(context: &Context, details: &DeploymentDetails) -> Html {
     let (row, policy) = (&details.row, &details.policy);
     html! {
         dl.facts {

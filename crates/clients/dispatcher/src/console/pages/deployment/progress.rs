@@ -1,6 +1,6 @@
 //! Renders how a deployment's job progresses: its health, and plots of its samples.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use records::deployments::{DeploymentHealth, Status};
 use records::progress::Totals;
 use rest_types::{DeploymentMetrics, DeploymentRow};
@@ -71,7 +71,7 @@ const PLOTS: [Plot; 7] = [
 ];
 
 /// Renders the verdict, with each problem, what the deployment waits for, and its last failure.
-pub(super) fn health(context: &Context, row: &DeploymentRow) -> Markup {
+pub(super) fn health(context: &Context, row: &DeploymentRow) -> Html {
     let (tone, title) = match row.health {
         Some(DeploymentHealth::Unhealthy) => (Tone::Bad, "The deployment is unhealthy".to_owned()),
         _ if row.status == Status::Blocked => (Tone::Bad, "The deployment is blocked".to_owned()),
@@ -104,7 +104,7 @@ pub(super) fn health(context: &Context, row: &DeploymentRow) -> Markup {
 }
 
 /// Renders the card with the plots of the period that the URL names.
-pub(super) fn plots(context: &Context, metrics: &DeploymentMetrics) -> Markup {
+pub(super) fn plots(context: &Context, metrics: &DeploymentMetrics) -> Html {
     let current = metrics.sample.as_ref().map(|sample| &sample.totals);
     let missing = || format!("There is no recent sample: {}.", metrics.deployment.why_not_sampled());
     if metrics.history.is_empty() {
@@ -124,7 +124,7 @@ pub(super) fn plots(context: &Context, metrics: &DeploymentMetrics) -> Markup {
     card("metrics", "Metrics", tabs("Period", periods), content)
 }
 
-fn footnote(context: &Context, totals: &Totals) -> Markup {
+fn footnote(context: &Context, totals: &Totals) -> Html {
     html! {
         "Sampled " (ago(totals.at, context.now_ms))
         @if let Some(size) = totals.checkpoint_size_bytes { " · checkpoint size " (bytes(size)) }

@@ -1,6 +1,6 @@
 //! Renders what the autoscaler makes of a deployment's job, and its last rescales.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use records::progress::Sample;
 use rest_types::DeploymentDetails;
 
@@ -9,7 +9,7 @@ use crate::console::html::format::ago;
 use crate::console::html::{card, fact, table};
 
 /// Renders nothing for a deployment that has neither an autoscaler nor a rescale.
-pub(super) fn render(context: &Context, details: &DeploymentDetails, sample: Option<&Sample>) -> Markup {
+pub(super) fn render(context: &Context, details: &DeploymentDetails, sample: Option<&Sample>) -> Html {
     let scaling = &details.scaling;
     if details.policy.autoscale.is_none() && scaling.decisions.is_empty() {
         return html! {};

@@ -5,7 +5,7 @@ use flink_api::RestError;
 use http::StatusCode;
 use kv_client::{KvError, Revisioned};
 use kv_types::{Access, RangeReply, RangeRequest};
-use maud::{Markup, html};
+use maud::{Html, html};
 use records::kinds::profile::DISPATCHER;
 
 use crate::console::context::Context;
@@ -45,7 +45,7 @@ pub(super) fn unless_denied<T>(result: Result<T, KvError>) -> Result<Option<T>, 
 }
 
 /// Renders a page. The pages are not refreshed, because their reads can be large.
-pub(super) fn render(context: &Context, title: &str, content: Markup) -> Response {
+pub(super) fn render(context: &Context, title: &str, content: Html) -> Response {
     let views = [("Keys", "/ui/store"), ("Leases", "/ui/store/leases"), ("Alarms", "/ui/store/alarms")];
     let content = html! {
         header.page-head {
@@ -57,13 +57,13 @@ pub(super) fn render(context: &Context, title: &str, content: Markup) -> Respons
     Page::new(Section::Store, title, content).without_refresh().render(context)
 }
 
-pub(super) fn key_link(context: &Context, key: &[u8]) -> Markup {
+pub(super) fn key_link(context: &Context, key: &[u8]) -> Html {
     let url = Params::default().with("key", key).on(&context.url("/ui/store/key"));
     html! { a href=(url) { code { (key_text(key)) } } }
 }
 
 /// Links to a lease, unless it is 0.
-pub(super) fn lease_link(context: &Context, lease: i64) -> Markup {
+pub(super) fn lease_link(context: &Context, lease: i64) -> Html {
     let id = format!("{lease:016x}");
     html! { @if lease != 0 { a.quiet href=(context.url_with("/ui/store/leases", &[("id", &id)])) { code { (id) } } } }
 }

@@ -3,7 +3,7 @@
 use futures_util::future::try_join_all;
 use kv_client::TypedKey as _;
 use kv_types::{KeyRange, RangeReply, RangeRequest};
-use maud::{Markup, html};
+use maud::{Html, html};
 use records::keys::{JarKey, JobKey, JobOwnerKey, NodeKey, RunKey, RunTokenKey, TokenKey};
 
 use super::frame::{check_access, key_link, lease_link, read_if_allowed, render};
@@ -57,7 +57,7 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
     Ok(render(&context, "Keys", content))
 }
 
-async fn shortcuts(context: &Context) -> Result<Markup, ApiError> {
+async fn shortcuts(context: &Context) -> Result<Html, ApiError> {
     let count = async |prefix: &'static str| {
         let request = RangeRequest { count_only: true, ..RangeRequest::prefix(prefix) };
         let reply = read_if_allowed(context, request).await?;
@@ -71,7 +71,7 @@ async fn shortcuts(context: &Context) -> Result<Markup, ApiError> {
     })
 }
 
-fn keys(context: &Context, reply: &RangeReply) -> Markup {
+fn keys(context: &Context, reply: &RangeReply) -> Html {
     let next = reply.kvs.last().filter(|_| reply.more).map(|last| &last.key[..]);
     let rows = html! {
         @for kv in &reply.kvs {

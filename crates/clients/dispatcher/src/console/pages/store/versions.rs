@@ -2,7 +2,7 @@
 
 use kv_client::KvError;
 use kv_types::{KeyValue, RangeRequest};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 use super::frame::{check_access, lease_link, read_if_allowed, render};
@@ -56,7 +56,7 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
     Ok(render(&context, &name, content))
 }
 
-fn version(context: &Context, kv: &KeyValue) -> Markup {
+fn version(context: &Context, kv: &KeyValue) -> Html {
     let shown = &kv.value[..kv.value.len().min(MAX_VALUE_BYTES)];
     let is_json = serde_json::from_slice::<Value>(shown).is_ok_and(|json| json.is_object());
     let json = is_json.then(|| indented(&String::from_utf8_lossy(shown)));
