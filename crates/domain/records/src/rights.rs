@@ -7,8 +7,7 @@ use crate::keys::{
     TokenKey,
 };
 use crate::logins::{self, provider_key, provider_mistake, rule_mistake};
-use crate::migrations::Migrated as _;
-use crate::owner_rights::OwnerRights;
+use crate::migrations::{kept_package_warning, visit_owner_rights};
 use crate::ownership::{TEAM_PREFIX, team_owner};
 use crate::record::GROUP_PREFIX;
 use crate::rejection::Rejection;
@@ -91,33 +90,13 @@ pub fn besides_tokens(view: &View) -> Result<Vec<Right>, Rejection> {
     for (name, owner) in allowed(view)? {
         add(&owner, format!("uses secret {name}"), "secret put --allow");
     }
-    each_object(view, |object, rights| {
+    visit_owner_rights(view, |object, rights| {
         for package in rights.kept_packages() {
             add(&object, format!("uses the private package {}", package.id), "icp remove --force");
         }
         Ok(())
     })?;
     Ok(rights)
-}
-
-/// Visits each deployment and schedule that has its owner's rights, with its kind and name.
-fn each_object(
-    view: &View,
-    mut visit: impl FnMut(String, OwnerRights<'_>) -> Result<(), Rejection>,
-) -> Result<(), Rejection> {
-    for (key, record) in view.all::<DeploymentKey>()? {
-        if record.is_migrated()
-            && let Some(rights) = OwnerRights::of_deployment(&record)
-        {
-            visit(format!("deployment {}", key.name), rights)?;
-        }
-    }
-    for (key, record) in view.all::<ScheduleKey>()? {
-        if record.is_migrated() {
-            visit(format!("schedule {}", key.name), OwnerRights::of_schedule(&record))?;
-        }
-    }
-    Ok(())
 }
 
 /// Returns each secret of a user or a team with each owner that it allows.
@@ -220,14 +199,10 @@ pub fn warnings(view: &View) -> Result<Vec<String>, Rejection> {
         let missing = owner.strip_prefix(TEAM_PREFIX).filter(|team| names.teams.get(team).is_none());
         add(&place, missing.map(|team| format!("there is no team {team}")).or(names.owner_mistake(&owner)?));
     }
-    each_object(view, |object, rights| {
+    visit_owner_rights(view, |object, rights| {
         add(&format!("{object} cannot start its next job"), rights.missing(view)?);
         for package in rights.kept_packages() {
-            let text = format!(
-                "it uses the private package {} only because it did under 0.3.0: give it another",
-                package.id
-            );
-            add(&object, Some(text));
+            add(&object, Some(kept_package_warning(package)));
         }
         Ok(())
     })?;

@@ -1,10 +1,9 @@
 //! Takes back the removal of a package that a schedule or a deployment holds, when a create offers the same files.
 
 use package_files::Manifest;
-use records::keys::PackageKey;
+use records::migrations::{self, cancel_removal};
 use records::ownership::Actor;
-use records::packages::{cancel_removal, held_by};
-use records::record::{Package, PackageState};
+use records::record::Package;
 use records::{Scope, View};
 
 use crate::copies::modes::FileModes;
@@ -16,12 +15,7 @@ use crate::transfer::error::CreateError;
 pub(crate) async fn stuck_removal(operation: &Operation) -> Result<Option<Package>, CreateError> {
     let view = View::load(&*operation.node.kv, Scope::version(&operation.package)).await;
     let view = view.map_err(|error| CreateError::Unknown(error.to_string()))?;
-    if held_by(&view, &operation.package)?.is_empty() {
-        return Ok(None);
-    }
-    let found = view.get(&PackageKey::new(&operation.package))?.map(|found| found.value);
-    // Without a manifest, the record stands for a damaged one, and no content can be compared with it.
-    Ok(found.filter(|found| found.state == PackageState::Removing && found.manifest.is_some()))
+    Ok(migrations::stuck_removal(&view, &operation.package)?)
 }
 
 /// Makes the package READY again. Fails with EXISTS unless it has the `offered` content.

@@ -18,8 +18,8 @@ use crate::owner_rights::OwnerRights;
 use crate::ownership::{Actor, Owned as _};
 use crate::plan::{Plan, TxnBuilder};
 use crate::record::{
-    Deployment, DeploymentPolicy, Generation, GenerationVerdict, Goal, JobPhase, Pin, RunTemplate,
-    SavedState, StartFrom,
+    Deployment, DeploymentPolicy, Generation, GenerationVerdict, Goal, JobPhase, KeptPackages, Pin,
+    RunTemplate, SavedState, StartFrom,
 };
 use crate::rejection::Rejection;
 use crate::runs::template::{Difference, between, run_fields};
@@ -214,7 +214,7 @@ pub fn change(view: &View, request: &ChangeRequest) -> Result<Plan<Changed>, Rej
 }
 
 fn new_record(request: &ChangeRequest) -> Deployment {
-    let mut record = Deployment {
+    Deployment {
         uid: format!("{:016x}", request.dice),
         policy: DeploymentPolicy::default(),
         generations: Vec::new(),
@@ -248,17 +248,13 @@ fn new_record(request: &ChangeRequest) -> Deployment {
         withdrawn_policy: None,
         graph_slots: None,
         needs_savepoint: None,
-        kept_packages: None,
+        kept_packages: KeptPackages::of_new_record(&request.actor),
         timers: Default::default(),
         job_ends: Vec::new(),
         failed_on: Default::default(),
         restored_at_revision: None,
         extra: Default::default(),
-    };
-    if record.owned_by().is_some() {
-        record.kept_packages = Some(BTreeSet::new());
     }
-    record
 }
 
 /// Returns the record after the request.

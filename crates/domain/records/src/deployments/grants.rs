@@ -85,7 +85,7 @@ impl Deployment {
                 Ok(Some(NextState::Named(path.clone())))
             }
             (Some((_, StartFrom::Adopt(job))), _) | (None, Some(job)) => self.state_of_session_job(view, job),
-            // It may be from a session cluster, or from an earlier release.
+            // State outside its own directory may have no grant, as when a job on a session cluster has left it.
             _ => Ok(match self.next_state() {
                 state if !self.directories_for(&state).is_empty() => None,
                 SavedState::At { path, .. }

@@ -3,7 +3,7 @@
 use crate::jobs::NEWEST_STATE;
 use crate::keys::DeploymentKey;
 use crate::plan::{Plan, TxnBuilder};
-use crate::record::{Attempt, Deployment, Generation, JobPhase, RESTORED, SavedState};
+use crate::record::{Deployment, Generation, JobPhase, RESTORED, SavedState};
 use crate::rejection::Rejection;
 use crate::view::View;
 
@@ -35,15 +35,6 @@ impl Deployment {
             _ if self.has_index(last) => "continues from the newest checkpoint in its state directory",
             Some(_) => "goes on if Flink still runs its job, and is blocked otherwise",
             None => "is blocked until you name its state",
-        }
-    }
-
-    /// True if the attempt has begun since the store was last restored.
-    pub(super) fn is_after_restore(&self, attempt: &Attempt) -> bool {
-        match self.restored_at_revision {
-            Some((at_ms, revision)) if at_ms == self.restored_at_ms => attempt.epoch > revision,
-            // An earlier release has recorded the restore.
-            _ => attempt.started_at_ms >= self.restored_at_ms,
         }
     }
 

@@ -1,7 +1,7 @@
 //! Keeps the events that a job's fields no longer show, in the field `history` of its record.
 //!
-//! The stored log is a prefix of the job's history. [`Log::catch_up`] derives the rest from the fields, whichever
-//! release wrote them. A writer stores a longer prefix only if its write would otherwise lose an event or its time.
+//! The stored log is a prefix of the job's history. [`Log::catch_up`] derives the rest from the fields. A writer
+//! stores a longer prefix only if its write would otherwise lose an event or its time.
 
 use super::AttemptOutcome;
 use super::attempt_end::{led_to, one_line};
@@ -56,7 +56,7 @@ impl Log {
         job.history.clone().catch_up(job, 0, 0)
     }
 
-    /// Adds what writers of earlier releases left unrecorded. They do not say when a wait began.
+    /// Returns the whole log of a job that is about to be replaced. An end whose time is unknown gets that of this write.
     fn before_write(before: &Job, now_ms: u64) -> Self {
         before.history.clone().catch_up(before, now_ms, 0)
     }
@@ -118,11 +118,6 @@ impl Log {
     fn start(&mut self, attempt: &Attempt) {
         if attempt.number <= self.started {
             return;
-        }
-        // Writers of earlier releases discard old attempts without logging them. Each had three events.
-        let missed = attempt.number - self.started - 1;
-        if missed > 0 {
-            self.entries.push(Entry::Dropped(3 * u64::from(missed)));
         }
         self.started = attempt.number;
         self.entries.push(Entry::Start {

@@ -5,7 +5,7 @@ mod properties;
 
 use std::collections::BTreeMap;
 
-use crate::record::{Capability, Engine, Job, LaunchKey, secret_reference};
+use crate::record::{Engine, Job, LaunchKey, secret_reference};
 use crate::rejection::Rejection;
 
 /// The most bytes of JVM options and system properties in one run, over all keys.
@@ -42,10 +42,9 @@ pub struct LaunchSettings {
 }
 
 impl LaunchSettings {
-    /// Reads the settings of a job. It has system properties only if admission has validated them and recorded that. A
-    /// key of a run that release 0.6.0 stored had no effect, and must not gain one at an arbitrary restart.
+    /// Reads the settings of a job.
     pub fn of_job(job: &Job) -> Result<Self, Rejection> {
-        if job.spec.engine.is_process() && job.requirements().contains(Capability::SYSTEM_PROPERTIES) {
+        if job.has_system_properties() {
             Self::of_process(&job.spec.configuration)
         } else {
             Self::of(&job.spec.configuration, job.spec.engine)

@@ -14,18 +14,19 @@ use std::collections::BTreeSet;
 use kv_client::TypedKey;
 
 use super::{Step, StepPlan};
-use crate::keys::{PackageKey, SecretGrantKey, SecretKey};
+use crate::keys::{DeploymentKey, PackageKey, ScheduleKey, SecretGrantKey, SecretKey};
 use crate::names::JobId;
 use crate::owner_rights::OwnerRights;
-use crate::ownership::Owned;
+use crate::ownership::{Actor, Owned};
 use crate::plan::{Plan, TxnBuilder, put_kept, unless_stale};
-use crate::record::{Deployment, FlinkApplication, PackageRef, Schedule};
+use crate::record::owned::Ownership;
+use crate::record::{Deployment, FlinkApplication, KeptPackages, PackageRef, Schedule};
 use crate::rejection::Rejection;
 use crate::secrets::{check_use, original_name, retired_key};
 use crate::view::{Scope, View};
 
 /// A deployment or a schedule.
-pub(crate) trait Migrated: Owned + Clone {
+pub(super) trait Migrated: Owned + Clone {
     /// Returns each run that can start without a user's request, and whether an admin has applied it.
     fn runs(&self) -> Vec<(OwnerRights<'_>, bool)>;
     /// Returns the live jobs that it has admitted.
@@ -57,11 +58,11 @@ impl Migrated for Deployment {
     }
 
     fn is_migrated(&self) -> bool {
-        self.kept_packages.is_some()
+        self.kept_packages.stored.is_some()
     }
 
     fn keep(&mut self, packages: BTreeSet<PackageRef>) {
-        self.kept_packages = Some(packages);
+        self.kept_packages.stored = Some(packages);
     }
 }
 
@@ -75,12 +76,48 @@ impl Migrated for Schedule {
     }
 
     fn is_migrated(&self) -> bool {
-        self.kept_packages.is_some()
+        self.kept_packages.stored.is_some()
     }
 
     fn keep(&mut self, packages: BTreeSet<PackageRef>) {
-        self.kept_packages = Some(packages);
+        self.kept_packages.stored = Some(packages);
     }
+}
+
+impl KeptPackages {
+    /// Returns those of a record that `creator` creates: none. The value marks a record that has an owner as migrated.
+    pub(crate) fn of_new_record(creator: &Actor) -> Self {
+        let Ownership { created_by, owned_by } = creator.stamp();
+        let has_owner = created_by.is_some() || owned_by.is_some();
+        Self { stored: has_owner.then(BTreeSet::new) }
+    }
+}
+
+/// Visits each deployment and schedule that has its owner's rights, with its kind and name. It skips a record that is not
+/// migrated yet, whose missing rights the migration is about to grant.
+pub(crate) fn visit_owner_rights(
+    view: &View,
+    mut visit: impl FnMut(String, OwnerRights<'_>) -> Result<(), Rejection>,
+) -> Result<(), Rejection> {
+    for (key, record) in view.all::<DeploymentKey>()? {
+        if record.is_migrated()
+            && let Some(rights) = OwnerRights::of_deployment(&record)
+        {
+            visit(format!("deployment {}", key.name), rights)?;
+        }
+    }
+
+    for (key, record) in view.all::<ScheduleKey>()? {
+        if record.is_migrated() {
+            visit(format!("schedule {}", key.name), OwnerRights::of_schedule(&record))?;
+        }
+    }
+    Ok(())
+}
+
+/// Asks an operator to replace a package that the migration has kept for a deployment or a schedule.
+pub(crate) fn kept_package_warning(package: &PackageRef) -> String {
+    format!("it uses the private package {} only because it did under 0.3.0: give it another", package.id)
 }
 
 /// Returns the next step of a deployment or a schedule, if it needs one.

@@ -1,4 +1,4 @@
-//! Completes a job that was just decoded: it derives the kind from the engine, and removes a *hold*.
+//! Completes a job that was just decoded: it derives the kind from the engine, removes a *hold*, and calls `job_log`.
 //!
 //! Releases up to 0.6.0 hid a job that requires capabilities from the dispatchers that knew none. They stored it with a
 //! restart delay that never ends, and with its real delay in another field. A [`Job`] in memory has its real delay.
@@ -36,6 +36,8 @@ impl<'de> Deserialize<'de> for Job {
             // A dispatcher that took the hold for a delay has held the job a second time.
             job.pause_ms = real_pause.filter(|pause_ms| *pause_ms != LATER_HOLD_MS);
         }
+        job.log_discarded_attempts();
+        job.complete_task_start();
         Ok(job)
     }
 }

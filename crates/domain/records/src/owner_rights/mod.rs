@@ -13,7 +13,7 @@ use crate::audience::Audience;
 use crate::keys::{PackageKey, SecretKey, TeamKey};
 use crate::logins::provider_key;
 use crate::ownership::{Owned, TEAM_PREFIX, describe_owner};
-use crate::record::{Deployment, Generation, PackageRef, RunTemplate, Schedule, UserRole};
+use crate::record::{Deployment, Generation, KeptPackages, PackageRef, RunTemplate, Schedule, UserRole};
 use crate::rejection::Rejection;
 use crate::teams::Teams;
 use crate::view::{Scope, View};
@@ -25,13 +25,13 @@ pub struct OwnerRights<'a> {
     owner: Option<&'a str>,
     pub(crate) run: &'a RunTemplate,
     /// The private packages that it may use beyond its owner's rights.
-    kept: BTreeSet<PackageRef>,
+    kept: &'a KeptPackages,
 }
 
 impl<'a> OwnerRights<'a> {
     /// Returns those of one generation of a deployment.
     pub(crate) fn of_generation(record: &'a Deployment, generation: &'a Generation) -> Self {
-        let kept = record.kept_packages.clone().unwrap_or_default();
+        let kept = &record.kept_packages;
         Self { owner: limiting_owner(record, generation.restricted), run: &generation.run, kept }
     }
 
@@ -42,7 +42,7 @@ impl<'a> OwnerRights<'a> {
 
     /// Returns those of a schedule.
     pub fn of_schedule(record: &'a Schedule) -> Self {
-        let kept = record.kept_packages.clone().unwrap_or_default();
+        let kept = &record.kept_packages;
         Self { owner: limiting_owner(record, record.restricted), run: &record.run, kept }
     }
 

@@ -2,25 +2,22 @@
 //!
 //! They pin a package as a job does, but their pins do not end by themselves. A safe removal would wait for them forever,
 //! while the package could neither be applied again nor get new copies. So no removal starts under such a pin.
-//! Releases up to 0.6.0 did start one, which [`cancel_removal`] takes back.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-use kv_client::TypedKey as _;
+use kv_client::{Stored, TypedKey as _};
 use kv_types::KeyRange;
 use kv_types::limits::MAX_TXN_OPS;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::package_of_op;
 use crate::keys::{PinKey, below};
 use crate::names::{JobId, PackageId};
-use crate::ownership::Actor;
-use crate::plan::{Plan, TxnBuilder};
+use crate::plan::TxnBuilder;
 use crate::reader::{Reader, snapshot_and};
-use crate::record::{Package, PackageState, Pin, Schedule};
-use crate::rejection::{Class, Rejection};
+use crate::record::{Pin, Schedule};
+use crate::rejection::Rejection;
 use crate::view::View;
 
 /// The start of every id under which a schedule or a deployment pins.
@@ -131,6 +128,15 @@ pub fn held_by(view: &View, package: &PackageId) -> Result<Vec<PackageHolder>, R
     Ok(Pins::under(view, &holder_pins(package))?.held_by)
 }
 
+/// Returns the pin of one of the schedules and deployments that hold a package. Scope: its pins.
+pub(crate) fn any_holder_pin(
+    view: &View,
+    package: &PackageId,
+) -> Result<Option<(PinKey, Stored<Pin>)>, Rejection> {
+    let pins = view.under::<PinKey>(&holder_pins(package))?;
+    Ok(pins.into_iter().find(|(key, pin)| PackageHolder::of(key, pin).is_some()))
+}
+
 /// Reads [`held_by`] of each package, without the pins of jobs. Two packages may be read at different revisions.
 pub async fn read_holders<R: Reader>(
     reader: &R,
@@ -170,29 +176,4 @@ pub(super) fn held_error(view: &View, shown: &View, package: &PackageId) -> Resu
         "package {package} is held by {holders}{rollbacks}: remove it once nothing holds it, or have an admin \
          pass --force (mode=force), which also ends the jobs that use it"
     )))
-}
-
-/// T8: returns a REMOVING package that a schedule or a deployment holds to READY. The caller has compared the content.
-///
-/// No node can have begun to delete its copy: that requires that no pin is left, and a REMOVING package never gets a first
-/// pin again. Scope: [`crate::Scope::package`].
-pub fn cancel_removal(
-    view: &View,
-    package: &PackageId,
-    op: &str,
-    actor: &Actor,
-) -> Result<Plan<()>, Rejection> {
-    let (key, found) = package_of_op(view, package, op)?;
-    if found.state == PackageState::Ready {
-        return Ok(Plan::already(()));
-    }
-    actor.check(view, &key)?;
-    let pins = view.under::<PinKey>(&holder_pins(package))?;
-    let held = pins.iter().find(|(key, pin)| PackageHolder::of(key, pin).is_some());
-    let Some((pin_key, pin)) = held.filter(|_| found.state == PackageState::Removing) else {
-        return Err(Rejection::new(Class::Removing, format!("{package} is being removed: try again later")));
-    };
-    let record = Package { state: PackageState::Ready, error: None, ..found.value.clone() };
-    let txn = TxnBuilder::new().if_unchanged(&key, &found).if_unchanged(pin_key, pin);
-    Ok(txn.put_package(view, &key, &record).returning(()))
 }

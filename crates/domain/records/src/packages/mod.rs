@@ -9,8 +9,8 @@
 //! ```
 //! A register operation follows the same path: each target reports FETCHING with the digest of its files, then PRESENT.
 //!
-//! For one operation id (`op`), the state only moves forward, except that T8 takes back a removal under a schedule or a
-//! deployment. Every write requires that the record it read is unchanged, so the store rejects a stale coordinator, a
+//! For one operation id (`op`), the state only moves forward, except in T8 ([`crate::migrations::cancel_removal`]).
+//! Every write requires that the record it read is unchanged, so the store rejects a stale coordinator, a
 //! slow node or a second reconciler. Health is not stored: DEGRADED and LOST are derived from the live nodes.
 
 mod content_named;
@@ -46,8 +46,9 @@ pub use content_named::{
 pub use copies::{CopyReport, corrupt, disk_full, draining, drains, dropped, failed, fetching, present};
 pub use drained::{NeededCopies, needed_copies_by_node};
 pub use finish::finish;
+pub(crate) use held::any_holder_pin;
 pub(crate) use held::resembles_deployment;
-pub use held::{HolderKind, PackageHolder, cancel_removal, held_by, read_holders};
+pub use held::{HolderKind, PackageHolder, held_by, read_holders};
 pub use jars::{AddJar, add_jar, delete_jar, jars};
 pub use lost::{coordinator_lost, dead_copy, is_stranded, sweep_private, take_over};
 pub use notices::{
@@ -86,7 +87,7 @@ use crate::rejection::{Class, Rejection};
 use crate::view::View;
 
 /// Reads the package's record. Fails with `Fenced` unless it has the operation id `op`.
-fn package_of_op(
+pub(crate) fn package_of_op(
     view: &View,
     package: &PackageId,
     op: &str,

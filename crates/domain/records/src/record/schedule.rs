@@ -283,9 +283,9 @@ pub struct Schedule {
     /// The directories with the state that its runs start from.
     #[serde(default, skip_serializing_if = "is_default")]
     pub readable_state: BTreeSet<String>,
-    /// The private packages that it may use beyond its owner's rights. `None` in a record of 0.3.0 that is not migrated yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) kept_packages: Option<BTreeSet<super::PackageRef>>,
+    /// The private packages that it may use beyond its owner's rights.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) kept_packages: super::KeptPackages,
     /// Its next due time before each of the last times that it was returned to the present.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) rewound_from: Vec<u64>,

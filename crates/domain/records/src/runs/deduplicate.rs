@@ -82,7 +82,7 @@ struct First<'a> {
 }
 
 impl First<'_> {
-    /// Describes which dispatcher admitted the request, and when. Empty for records of older writers.
+    /// Describes which dispatcher admitted the request, and when. Empty if that is unknown.
     fn describe_admission(&self) -> String {
         if self.by.is_empty() {
             return String::new();

@@ -121,7 +121,7 @@ pub struct Admitted {
     /// record ([`crate::record::RunToken`]) is left. If the caller uploaded a different private package for this
     /// request, it lost the race and removes that package.
     pub program: Option<PackageRef>,
-    /// The run's code, or `None` if the run has expired or an earlier release admitted it.
+    /// The run's code, or `None` if the run has expired or does not record it.
     pub code: Option<RunCode>,
     /// True if this transaction created the run.
     pub new: bool,

@@ -21,7 +21,8 @@ use crate::names::TriggerId;
 use crate::ownership::{Actor, Owned as _};
 use crate::plan::{Failure, Plan, TxnBuilder, commit};
 use crate::record::{
-    BackfillProgress, RunOrigin, RunTemplate, Schedule, ScheduleEntry, SchedulePolicy, SkipReason, TimeLimit,
+    BackfillProgress, KeptPackages, RunOrigin, RunTemplate, Schedule, ScheduleEntry, SchedulePolicy,
+    SkipReason, TimeLimit,
 };
 use crate::rejection::Rejection;
 use crate::runs::check_template_name;
@@ -318,14 +319,11 @@ impl Schedule {
             ledger: Default::default(),
             ownership: request.actor.stamp(),
             readable_state: Default::default(),
-            kept_packages: None,
+            kept_packages: KeptPackages::of_new_record(&request.actor),
             rewound_from: Vec::new(),
             extra: Default::default(),
         };
         record.ledger.begin_era(policy);
-        if record.owned_by().is_some() {
-            record.kept_packages = Some(Default::default());
-        }
         record
     }
 

@@ -23,7 +23,7 @@ use crate::ownership::{
 use crate::packages::is_named_for;
 use crate::plan::{Plan, TxnBuilder, put_kept};
 use crate::reader::{Reader, scan};
-use crate::record::{Job, Package, PackageOrigin, PackageRef, RunTemplate, Secret, SecretGrant};
+use crate::record::{Job, KeptPackages, Package, PackageOrigin, RunTemplate, Secret, SecretGrant};
 use crate::rejection::Rejection;
 use crate::secrets::{original_name, retire};
 use crate::users::FIRST_ADMIN;
@@ -94,12 +94,7 @@ impl Transfer {
                     transfer.add_use_as_admin(&generation.run);
                 }
                 if is_moving && generation.number == record.desired {
-                    transfer.check_packages(
-                        view,
-                        &key.describe(),
-                        &generation.run,
-                        record.kept_packages.clone(),
-                    )?;
+                    transfer.check_packages(view, &key.describe(), &generation.run, &record.kept_packages)?;
                 }
             }
             transfer.deployments.insert(key.name, is_moving || record.owned_by() == Some(&transfer.to));
@@ -107,7 +102,7 @@ impl Transfer {
         for (key, record) in view.all::<ScheduleKey>()? {
             transfer.add_use(&record.value, &record.run, record.user.as_ref());
             if transfer.takes(&record.value) {
-                transfer.check_packages(view, &key.describe(), &record.run, record.kept_packages.clone())?;
+                transfer.check_packages(view, &key.describe(), &record.run, &record.kept_packages)?;
                 if !record.restricted {
                     transfer.add_use_as_admin(&record.run);
                 }
@@ -138,9 +133,8 @@ impl Transfer {
         view: &View,
         object: &str,
         run: &RunTemplate,
-        kept: Option<BTreeSet<PackageRef>>,
+        kept: &KeptPackages,
     ) -> Result<(), Rejection> {
-        let kept = kept.unwrap_or_default();
         for package in run.packages().into_iter().filter(|package| !kept.contains(package)) {
             if let Some(package_record) = view.readable(&PackageKey::new(&package.id))?
                 && !self.takes(&package_record.value)

@@ -1,7 +1,8 @@
 //! Tests the removal of packages that a schedule holds, and how such a holder is told from a job.
 
+use records::migrations::{cancel_removal, stuck_removal};
 use records::ownership::Actor;
-use records::packages::{self, cancel_removal, force_remove_as, package_status, refs};
+use records::packages::{self, force_remove_as, package_status, refs};
 use records::record::{JobState, Overlap, PackageState};
 use records::schedules::ScheduleChange;
 use records::{Class, View};
@@ -43,7 +44,9 @@ fn a_removal_is_taken_back_only_while_a_schedule_holds_the_package() {
     let mut model = Model::new(Overlap::Skip);
     let (package, op) = (&model.program.id.clone(), &model.program.op.clone());
     let cancel = |view: &View| cancel_removal(view, package, op, &Actor::ANONYMOUS);
+    assert_eq!(stuck_removal(&model.world.view(), package).unwrap(), None);
     model.world.remove_despite_holders(package);
+    assert_eq!(stuck_removal(&model.world.view(), package).unwrap().unwrap().op, *op);
     model.world.rejection_of(|view| cancel_removal(view, package, op, &Actor::restricted("bob")));
     model.world.must(cancel);
     assert_eq!(package_status(&model.world.view(), package).unwrap().status, "READY");
@@ -56,6 +59,7 @@ fn a_removal_is_taken_back_only_while_a_schedule_holds_the_package() {
     model.request(ScheduleChange::Delete).unwrap();
     assert!(model.world.commit(planned).is_none());
     assert_eq!(model.world.rejection_of(cancel).class, Class::Removing);
+    assert_eq!(stuck_removal(&model.world.view(), package).unwrap(), None);
 }
 
 #[test]

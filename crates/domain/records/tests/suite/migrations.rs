@@ -6,10 +6,11 @@ use std::time::Duration;
 use kv_client::TypedKey;
 use kv_client::record::{from_bytes, to_bytes};
 use kv_types::{Op, Txn};
+use records::jobs::LaunchSettings;
 use records::keys::{DeploymentKey, JobKey, PackageKey, RunTokenKey};
-use records::migrations::Migrations;
-use records::record::{Deployment, Policy};
-use records::{JobId, commit, history};
+use records::migrations::{AdoptionCheck, Migrations};
+use records::record::{Deployment, Job, Policy};
+use records::{JobId, commit, history, rights};
 use serde_json::{Value, json};
 
 use crate::world::{NOW_MS, World, package_id, trigger};
@@ -119,4 +120,82 @@ fn a_failed_periodic_savepoint_is_no_failure_of_the_deployment() {
     let periodic = "a periodic savepoint failed: no space";
     assert_eq!(rewritten(periodic), json!([null, periodic]));
     assert_eq!(rewritten("job 1 failed"), json!(["job 1 failed", null]));
+}
+
+#[test]
+fn attempts_that_were_discarded_without_a_log_are_counted_once() {
+    let (id, job, _) = first_release();
+    let mut stored: Value = serde_json::from_str(job).unwrap();
+    stored["attempt"] = json!(5);
+    stored["attempts"][0]["number"] = json!(5);
+    let world = World::default();
+    let timeline_of = |stored: &Value| {
+        store(&world, &JobKey::new(&id), &stored.to_string());
+        history::timeline(&world.view(), &id).unwrap().unwrap()
+    };
+
+    let rewritten = json!(serde_json::from_value::<Job>(stored.clone()).unwrap());
+    assert_eq!(rewritten["history"], json!({ "entries": [{ "dropped": 12 }], "started": 4 }));
+    assert_eq!(timeline_of(&rewritten), timeline_of(&stored));
+}
+
+#[test]
+fn the_keys_of_an_unmarked_job_are_no_system_properties() {
+    let (_, job, _) = first_release();
+    let mut stored: Value = serde_json::from_str(job).unwrap();
+    stored["spec"]["configuration"] = json!({ "db.url": "x" });
+    let options_of = |stored: &Value| {
+        let job: Job = serde_json::from_value(stored.clone()).unwrap();
+        LaunchSettings::of_job(&job).unwrap().jvm_options
+    };
+    assert!(options_of(&stored).is_empty());
+
+    stored["requires"] = json!(["system-properties"]);
+    assert_eq!(options_of(&stored), ["-Ddb.url=x"]);
+}
+
+#[test]
+fn the_jar_of_a_job_without_code_has_the_name_of_the_job() {
+    let (_, stored, _) = first_release();
+    let job: Job = from_bytes(stored.as_bytes()).unwrap();
+    assert_eq!(job.jar_name(), job.spec.name);
+
+    let code = json!({ "jar": { "name": "recorded.jar", "digest": "d" } });
+    let job: Job = from_bytes(with(stored, "code", code).as_bytes()).unwrap();
+    assert_eq!(job.jar_name(), "recorded.jar");
+}
+
+#[test]
+fn an_adopted_job_that_was_left_to_its_user_is_reported() {
+    let (_, job, _) = first_release();
+    let key = JobKey::new(&"a0d5871c000000020000000000000abc".parse().unwrap());
+    let world = World::default();
+    store(&world, &DeploymentKey { name: "d".into() }, &with(DEPLOYMENT, "owned_by", json!("team:ads")));
+    let checks = AdoptionCheck::all(&world.view()).unwrap();
+    let warning = || checks[0].warning(&world.view()).unwrap();
+    assert_eq!(warning(), None, "the job has expired");
+
+    store(&world, &key, &with(job, "created_by", json!("bob")));
+    assert!(warning().unwrap().ends_with("does not belong to team ads: run metactl deployment restart d"));
+
+    store(&world, &key, &with(job, "owned_by", json!("team:ads")));
+    assert_eq!(warning(), None);
+}
+
+#[test]
+fn only_a_migrated_deployment_is_reported_for_a_kept_package() {
+    let world = World::default();
+    let key = DeploymentKey { name: "d".into() };
+    let unmigrated = with(DEPLOYMENT, "created_by", json!("bob"));
+    store(&world, &key, &unmigrated);
+    assert!(rights::warnings(&world.view()).unwrap().is_empty());
+    let rewritten = json!(world.view().get(&key).unwrap().unwrap().value);
+    assert_eq!(rewritten.get("kept_packages"), None, "a rewrite must not mark the record as migrated");
+
+    let kept = json!([{ "unit": { "name": "p", "version": "1" }, "op": "op-x" }]);
+    store(&world, &key, &with(&unmigrated, "kept_packages", kept));
+    assert_eq!(
+        rights::warnings(&world.view()).unwrap(),
+        ["deployment d: it uses the private package p:1 only because it did under 0.3.0: give it another"]
+    );
 }

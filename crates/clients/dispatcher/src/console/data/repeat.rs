@@ -173,11 +173,7 @@ async fn jar_source(
     if let Some((key, _)) = jars.iter().find(|(_, jar)| jar.package == package.id) {
         return Ok(JarSource::Uploaded(key.clone()));
     }
-    let name = job
-        .code
-        .as_ref()
-        .and_then(|code| code.jar.as_ref()?.name.clone())
-        .unwrap_or_else(|| job.spec.name.clone());
+    let name = job.jar_name().to_owned();
     let is_script = Script::of_file(&name).is_some();
     if is_stored(context, view, package)? {
         if is_script && let Some(text) = scripts::shown(&context.app, &job.spec).await {
@@ -187,7 +183,7 @@ async fn jar_source(
             });
         }
         if let Some(digest) = stated.jar_digest.clone() {
-            // A run of 0.6.0 may be named after its entry class.
+            // The form uploads the stored JAR under this name, which is accepted only with the suffix.
             let name = if name.ends_with(".jar") { name } else { format!("{name}.jar") };
             return Ok(JarSource::Attached { name, digest });
         }

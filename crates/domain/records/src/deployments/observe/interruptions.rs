@@ -11,7 +11,8 @@ use crate::keys::{JobKey, NodeKey, NodeSeenKey};
 use crate::names::JobId;
 use crate::record::{Attempt, Job, JobKind, JobState};
 
-/// An older interruption gets no event, whose time would mislead. An earlier release has left those unreported.
+/// An older interruption gets no event, whose time would mislead. A step finds one after an outage of the dispatchers, or in
+/// an adopted job.
 const MAX_AGE_MS: u64 = 600_000;
 /// An event counts further processes instead of naming them.
 const MAX_NAMED: usize = 3;

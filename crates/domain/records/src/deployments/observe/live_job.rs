@@ -69,7 +69,8 @@ impl Draft<'_> {
         let is_on_cluster = matches!(current.activity, Activity::Running | Activity::Restoring)
             || job.wait_cause() == Some(WaitCause::FlinkRestart);
         let attempt = job.attempts.last()?;
-        (!job.is_application() && is_on_cluster && self.record.is_after_restore(attempt))
+        let is_after_restore = attempt.epoch > self.record.restore_revision(job);
+        (!job.is_application() && is_on_cluster && is_after_restore)
             .then(|| self.timers.since(attempt.started_at_ms) + CONFIRM_AFTER_MS)
     }
 

@@ -203,9 +203,9 @@ pub struct Deployment {
     /// A generation that could not read its predecessor's checkpoints while its job was held back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) needs_savepoint: Option<u32>,
-    /// The private packages that it may use beyond its owner's rights. `None` in a record of 0.3.0 that is not migrated yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) kept_packages: Option<BTreeSet<super::PackageRef>>,
+    /// The private packages that it may use beyond its owner's rights.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) kept_packages: super::KeptPackages,
     /// For each date from which a timeout counts, the steady time at which it was first seen.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) timers: BTreeMap<u64, u64>,
@@ -215,7 +215,8 @@ pub struct Deployment {
     /// The nodes on which its jobs have failed since one was last healthy.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) failed_on: super::FailedOn,
-    /// A value of `restored_at_ms`, and the store's revision when that restore was recorded.
+    /// A value of `restored_at_ms`, and the store's revision when that restore was recorded. Read it through
+    /// [`Self::restore_revision`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) restored_at_revision: Option<(u64, i64)>,
     /// Fields added by newer releases, preserved on rewrite.

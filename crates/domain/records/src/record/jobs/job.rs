@@ -279,13 +279,13 @@ pub struct Job {
     /// The options that the run was submitted with.
     #[serde(flatten, serialize_with = "RunOptions::serialize_stated")]
     pub options: RunOptions,
-    /// The dispatcher that admitted the job. Earlier releases record it only in the run.
+    /// The dispatcher that admitted the job. `None` if it is unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub accepted_by: Option<String>,
     /// The user who triggered or backfilled the run of a schedule. The job's creator is the schedule's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_by: Option<String>,
-    /// The code that was admitted. Releases up to 0.6.0 did not record it.
+    /// The code that was admitted. `None` if it is unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<RunCode>,
     /// What the job's node has found wrong with it, although that did not prevent its start.

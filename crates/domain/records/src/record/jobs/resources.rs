@@ -185,7 +185,7 @@ impl Job {
         let stored = Deadline { date_ms: self.deadline_ms?, steady_ms: self.steady_deadline_ms };
         let (Some(limit), Some(_)) = (self.options.time_limit, now.steady_ms) else { return Some(stored) };
         let (left_ms, limit_ms) = (stored.left_ms(now), limit.millis());
-        // A wrong clock of an earlier release has dated it, or a restore from etcd's format has reset steady time.
+        // A process without steady time has dated it by a wrong clock, or a restore from etcd's format has reset steady time.
         let starts_later = left_ms > limit_ms.saturating_add(TOLERANCE_MS);
         let starts_before_admission = stored.steady_ms.is_none()
             && stored.date_ms.saturating_add(TOLERANCE_MS) < self.admitted_at_ms.saturating_add(limit_ms);

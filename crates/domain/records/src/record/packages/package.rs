@@ -115,13 +115,13 @@ pub struct Package {
     #[serde(flatten)]
     pub ownership: Ownership,
     /// True if the manifest says which files are executable and which directories are empty, even if none is. False for
-    /// a package from a source without that information: a multipart body, or an earlier release.
+    /// a package from a source without that information, such as a multipart body.
     #[serde(default, skip_serializing_if = "is_default")]
     pub records_modes: bool,
     /// True for a job's local file that more than one submission has sent.
     #[serde(rename = "reused", default, skip_serializing_if = "is_default")]
     pub is_reused: bool,
-    /// True if the targets were the nodes that were alive, and not a user's choice. Releases up to 0.5.0 did not record it.
+    /// True if the targets were the nodes that were alive, and not a user's choice.
     #[serde(rename = "for_all_nodes", default, skip_serializing_if = "is_default")]
     pub is_for_all_nodes: bool,
     /// True for a removal that a missing record has caused, and no user. Nodes then keep the files for a restore.

@@ -13,8 +13,7 @@ pub struct Pin {
     pub op: String,
     /// The run that admitted the job, or the name of the schedule or the deployment that has the pin.
     pub trigger: TriggerId,
-    /// True for a job whose user has chosen an id like those under which deployments pin. Releases up to 0.6.0 did not
-    /// record it.
+    /// True for a job whose user has chosen an id like those under which deployments pin.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub of_job: bool,
     /// Fields added by newer releases, preserved on rewrite.

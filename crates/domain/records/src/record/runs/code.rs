@@ -57,7 +57,7 @@ pub struct PackageCode {
 }
 
 impl RunCode {
-    /// Returns what a request alone says about its code. Releases up to 0.6.0 recorded no more.
+    /// Returns what a request alone says about its code. That is all that is left once the run and its job have expired.
     pub fn of_request(stated: &StatedRequest) -> Option<Self> {
         let jar = JarCode { name: None, digest: stated.jar_digest.clone()?, extra: Default::default() };
         Some(Self { jar: Some(jar), ..Self::default() })

@@ -162,7 +162,7 @@ pub struct Run {
     pub hidden: bool,
     /// When the run was admitted.
     pub accepted_at_ms: u64,
-    /// The dispatcher that admitted the run. Empty in records of older writers.
+    /// The dispatcher that admitted the run. Empty if it is unknown.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub accepted_by: String,
     /// When the run was completed.
@@ -177,7 +177,7 @@ pub struct Run {
     /// The user who triggered or backfilled this run of a schedule. Its creator is the schedule's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_by: Option<String>,
-    /// The code that was admitted. Releases up to 0.6.0 did not record it.
+    /// The code that was admitted. `None` if it is unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<RunCode>,
     /// True while the completed run has no lease because its job lives: see [`crate::runs::hold()`].
@@ -231,10 +231,10 @@ pub struct RunToken {
     pub end: TokenEnd,
     /// When the run was completed or deleted.
     pub ended_at_ms: u64,
-    /// When the run was admitted. 0 in records of older writers.
+    /// When the run was admitted. 0 if it is unknown.
     #[serde(default, skip_serializing_if = "is_default")]
     pub accepted_at_ms: u64,
-    /// The dispatcher that admitted the run. Empty in records of older writers.
+    /// The dispatcher that admitted the run. Empty if it is unknown.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub accepted_by: String,
     /// The creator and the team.

@@ -12,9 +12,8 @@ use utoipa::ToSchema;
 use super::is_pinned;
 use super::resolve::unversioned_name;
 use crate::keys::PinKey;
-use crate::launch::LaunchSettings;
 use crate::names::JobId;
-use crate::record::{Capability, ENV_PREFIX, RunTemplate, kebab_case};
+use crate::record::{ENV_PREFIX, RunTemplate, kebab_case};
 use crate::rejection::Rejection;
 use crate::stored::UnknownFields;
 use crate::view::View;
@@ -90,9 +89,8 @@ pub fn run_fields(run: &RunTemplate) -> BTreeMap<String, String> {
     // The stored form omits the default engine.
     fields.insert("run.engine".into(), run.spec.engine.as_str().into());
     fields.remove("run.config.engine");
-    // The same keys have no effect in a run that release 0.6.0 stored, so applying its file again is a change.
-    let properties = LaunchSettings::property_names(&run.spec.configuration);
-    if run.requires.contains(Capability::SYSTEM_PROPERTIES) && !properties.is_empty() {
+    let properties = run.system_properties();
+    if !properties.is_empty() {
         fields.insert("run.system-properties".into(), properties.join(", "));
     }
     if !run.spec.allow_non_restored_state {

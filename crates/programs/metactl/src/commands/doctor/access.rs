@@ -5,10 +5,11 @@ use ctl_client::{
     exit::Failure,
     show,
 };
-use records::keys::{DeploymentKey, JobKey, ScheduleKey};
+use records::keys::{DeploymentKey, ScheduleKey};
+use records::migrations::AdoptionCheck;
 use records::ownership::Owned as _;
 use records::teams::{self, Teams};
-use records::{Scope, View, rights};
+use records::{View, rights};
 
 /// Returns warnings about the teams of deployments and schedules that are missing, and about what exposes a private team.
 pub(crate) async fn check_teams(store: &RawStore, view: &View) -> Result<Vec<String>, Failure> {
@@ -40,16 +41,10 @@ pub(crate) async fn check_rights(store: &RawStore) -> Result<Vec<String>, Failur
     Ok(warnings.iter().map(|warning| show::one_line(warning)).collect())
 }
 
-/// Version 0.2.0 has left an adopted job to the user who had submitted it.
 async fn check_adopted_jobs(store: &RawStore, view: &View) -> Result<Vec<String>, Failure> {
     let mut warnings = Vec::new();
-    for (DeploymentKey { name }, record) in view.all::<DeploymentKey>()? {
-        let (Some(team), Some(id)) = (record.team(), record.job()) else { continue };
-        let job =
-            load_from(store, Scope::default().and_key(&JobKey::new(id))).await?.readable(&JobKey::new(id))?;
-        if job.is_some_and(|job| job.team() != Some(team)) {
-            warnings.push(format!("job {id} of deployment {name} does not belong to team {team}: run metactl deployment restart {name}"));
-        }
+    for check in AdoptionCheck::all(view)? {
+        warnings.extend(check.warning(&load_from(store, check.scope()).await?)?);
     }
     Ok(warnings)
 }
