@@ -7,7 +7,7 @@
 use semver::Version;
 
 /// The previous release. Raise it when the code that serves that release is deleted.
-pub const OLDEST_SUPPORTED: Version = Version::new(0, 6, 0);
+pub const OLDEST_SUPPORTED: Version = Version::new(0, 7, 0);
 
 /// True if `version`, as `VERSION` or `VERSION+COMMIT`, is before [`OLDEST_SUPPORTED`]. Every release reports its version in
 /// that form, so any other text counts as supported.
@@ -32,11 +32,11 @@ mod tests {
 
     #[test]
     fn only_a_release_before_the_oldest_supported_one_is_too_old() {
-        for version in ["0.1.0", "0.2.0+58bc8d12", "0.5.12"] {
+        for version in ["0.1.0", "0.2.0+58bc8d12", "0.6.0+0df8c452", "0.6.12"] {
             assert!(is_too_old(version), "{version}");
         }
         // 3.7.3 is the version of a member that runs etcd.
-        for version in ["0.6.0", "0.6.0+0df8c452", "0.10.0", "3.7.3", "", "test", env!("CARGO_PKG_VERSION")] {
+        for version in ["0.7.0", "0.7.0+16538ec6", "0.10.0", "3.7.3", "", "test", env!("CARGO_PKG_VERSION")] {
             assert!(!is_too_old(version), "{version}");
         }
     }

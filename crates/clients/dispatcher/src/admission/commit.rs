@@ -59,7 +59,7 @@ async fn commit_in_session(
             job: job.clone(),
             spec: spec.clone(),
             jar_name: Some(program.file_name.clone()),
-            requires: validated.settings.requirements(program),
+            requires: validated.settings.requirements(),
             readable_state: validated.readable_state.clone(),
             started_by: None,
             dispatcher: session.me.clone(),

@@ -7,7 +7,7 @@ use client_runtime::node_api::{EarlierFiles, EarlierQuery};
 use records::Scope;
 use records::deployments::EarlierState;
 use records::ownership::{Actor, Owned as _};
-use records::record::{Capability, RunOptions, RunTemplate};
+use records::record::{RunOptions, RunTemplate};
 
 use super::start_state::{StateReader, ask_all};
 use crate::error::ApiError;
@@ -82,14 +82,8 @@ impl Findings {
 
     async fn add_files(&mut self, reader: &StateReader<'_>, name: &str) -> Result<(), ApiError> {
         let mut nodes = reader.candidates(&RunOptions::default()).await?;
-        nodes.retain(|(_, node)| node.capabilities.contains(Capability::EARLIER_STATE));
         if nodes.is_empty() {
-            // Nodes of 0.6.0 can only tell whether the directory without a UID has files.
-            match reader.is_occupied(format!("deployments/{name}")).await {
-                Ok(Some(is_occupied)) => self.has_state |= is_occupied,
-                Ok(None) => self.failure = Some("no node that runs applications is alive".to_owned()),
-                Err(_) => self.failure = Some("no node has read the state directory".to_owned()),
-            }
+            self.failure = Some("no node that runs applications is alive".to_owned());
             return Ok(());
         }
         // Those that could run the application must reach the storage, so they come first.

@@ -9,7 +9,7 @@ use client_runtime::node_api::{ClassQuery, class_not_found, sole_holder, sources
 use flink_api::RestError;
 use records::Scope;
 use records::keys::PackageKey;
-use records::record::{Capability, PackageRef, StatedRequest};
+use records::record::{PackageRef, StatedRequest};
 use rest_types::ErrorCode;
 
 use super::program::Program;
@@ -33,13 +33,7 @@ pub(super) async fn class_program(
     {
         return Err(with_code(bad_request(text), ErrorCode::NoEntryClass.code()));
     }
-    Ok(Program {
-        package: first.clone(),
-        file_name: class.clone(),
-        entry_classes: Vec::new(),
-        is_new: false,
-        requires: Capability::PACKAGE_CLASSES.into(),
-    })
+    Ok(Program { package: first.clone(), file_name: class.clone(), entry_classes: Vec::new(), is_new: false })
 }
 
 /// Fails only if the job certainly cannot start.

@@ -3,7 +3,7 @@
 use client_runtime::body::SpooledFile;
 use flink_api::RestError;
 use http::StatusCode;
-use records::record::{Capabilities, Jar, PackageRef, StatedRequest};
+use records::record::{Jar, PackageRef, StatedRequest};
 use rest_types::ErrorCode;
 
 use crate::error::{ApiError, bad_request, with_code};
@@ -17,8 +17,6 @@ pub(super) struct Program {
     pub entry_classes: Vec<String>,
     /// True if the JAR was attached to this request, and is not stored yet.
     pub is_new: bool,
-    /// The capabilities that a node needs to run the program.
-    pub requires: Capabilities,
 }
 
 /// Validates an attached JAR. Unless it is `stored` already, its package is a placeholder.
@@ -37,7 +35,6 @@ pub(super) async fn attached_program(
         package: stored.unwrap_or(PackageRef::new(jar_packages::jar_package("attached")?, String::new())),
         file_name: file.name.clone(),
         entry_classes: info.entry_classes,
-        requires: Capabilities::default(),
     })
 }
 
@@ -62,7 +59,6 @@ pub(super) fn uploaded_program(stated: &StatedRequest, jar: Option<&Jar>) -> Res
         file_name: jar.file_name.clone(),
         entry_classes: jar.entry_classes.clone(),
         is_new: false,
-        requires: Capabilities::default(),
     })
 }
 

@@ -13,13 +13,12 @@ use records::record::{
     Capabilities, Capability, Engine, JobSpec, OnLostStore, PackageRef, Resources, RestartStrategy,
     RestoreMode, RunOptions, StatedRequest,
 };
-use records::{Scope, nodes};
 
 use super::program::Program;
 use super::script;
 use super::warnings::check_process_keys;
 use crate::config::engine;
-use crate::error::{bad_request, unavailable};
+use crate::error::bad_request;
 use crate::services::jar_packages::JAR_PATH;
 use crate::state::AppState;
 
@@ -109,15 +108,12 @@ impl Settings {
     }
 
     /// Returns the capabilities that a node needs to start the program.
-    pub(crate) fn requirements(&self, program: &Program) -> Capabilities {
+    pub(crate) fn requirements(&self) -> Capabilities {
         match self.engine {
-            Engine::Process => {
-                let mut required = program.requires.clone();
-                if !LaunchSettings::property_names(&self.configuration).is_empty() {
-                    required.insert(Capability::SYSTEM_PROPERTIES);
-                }
-                required
+            Engine::Process if LaunchSettings::property_names(&self.configuration).is_empty() => {
+                Capabilities::default()
             }
+            Engine::Process => Capability::SYSTEM_PROPERTIES.into(),
             Engine::Flink if self.application.is_some() => Capability::FLINK_APPLICATIONS.into(),
             Engine::Flink if self.is_script => Capability::FLINK_SCRIPTS.into(),
             // Flink launches the JAR itself.
@@ -146,18 +142,6 @@ pub(super) fn engine_of(
         return Err(invalid("a script or a mode needs engine flink; remove engine = process"));
     }
     Ok(engine)
-}
-
-/// Fails unless every registered dispatcher has a capability, which `feature` needs.
-pub(crate) async fn check_dispatchers(
-    app: &AppState,
-    capability: Capability,
-    feature: &str,
-) -> Result<(), RestError> {
-    let view = app.fresh(Scope::default().and_nodes()).await;
-    let view = view.map_err(|error| unavailable(format!("failed to read the dispatchers: {error}")))?;
-    let Ok(Some(name)) = nodes::dispatcher_without(&view, capability) else { return Ok(()) };
-    Err(bad_request(format!("{feature} needs every dispatcher to support it: upgrade {name}")))
 }
 
 /// Returns what an application takes, or `None` for another run.

@@ -6,7 +6,7 @@ use flink_api::RestError;
 use flink_api::jar::Script;
 use records::keys::JarKey;
 use records::ownership::Actor;
-use records::record::{Capabilities, PackageRef, RunOptions, RunTemplate, StatedRequest};
+use records::record::{PackageRef, RunOptions, RunTemplate, StatedRequest};
 use records::runs::PinnedRuns;
 use records::{PackageId, Rejection, Scope, quotas};
 use serde::de::DeserializeOwned;
@@ -119,13 +119,8 @@ pub(crate) async fn run_template(
         }
         (None, None, Some(run)) => {
             let (package, file_name) = (run.spec.program.clone(), run.jar_name.clone());
-            // A JAR requires nothing. What the earlier run required came from its settings.
-            let requires = Capabilities::default();
             let entry_classes = run.spec.entry_class.iter().cloned().collect();
-            (
-                Program { package, file_name, entry_classes, is_new: false, requires },
-                run.stated.jar_digest.clone(),
-            )
+            (Program { package, file_name, entry_classes, is_new: false }, run.stated.jar_digest.clone())
         }
         (None, None, None) if stated.jar_id.is_none() => {
             (class_program(app, &stated, &class_path).await?, None)
@@ -135,7 +130,7 @@ pub(crate) async fn run_template(
         }
     };
     stated.jar_digest = digest;
-    let requires = settings.requirements(&program);
+    let requires = settings.requirements();
     let (is_new, jar_name) = (program.is_new, program.file_name.clone());
     let spec = job_spec(&stated, program, class_path, settings);
     let mut template = RunTemplate::new(stated, options, spec, requires, jar_name);

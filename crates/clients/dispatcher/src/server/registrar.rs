@@ -10,7 +10,7 @@ use client_runtime::clock::MemberClock;
 use client_runtime::session::{KeepAlive, Registration, Session, until_drained};
 use client_runtime::settings::published;
 use kv_client::Kv;
-use records::record::{Capability, Node, Role};
+use records::record::{Node, Role};
 use server_runtime::Shutdown;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -124,6 +124,6 @@ pub(super) fn record(options: &DispatcherOptions, advertised: &str) -> Node {
     };
     node.set_rest_url(advertised);
     node.settings = published(options);
-    node.advertise(Capability::LEDGERS);
+    node.advertise_retired();
     node
 }

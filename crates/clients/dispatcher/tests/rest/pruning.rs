@@ -41,12 +41,12 @@ struct ResumesFromJob(u32);
 fn store_deployment(kv: &MemKv, ResumesFromJob(sequence): ResumesFromJob, prune_after: Option<&str>) {
     let mut record: Value =
         serde_json::from_str(include_str!("../../../../domain/records/testdata/deployment.json")).unwrap();
-    let state = json!({ "at": { "path": format!("/mnt/{}/chk-7", job_dir(sequence)), "probes": 0 } });
+    let state = json!({ "at": { "path": format!("/mnt/{}/chk-7", job_dir(sequence)) } });
     let changes = json!({
         "suspended": true, "current": null, "sequence": 3, "savepoints": [], "state": state,
-        "prune_state_after": prune_after,
     });
     record.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+    record["policy"]["prune-state-after"] = json!(prune_after);
     kv.apply_txn(&Txn {
         success: vec![Op::put("/run-deployment/app", record.to_string())],
         ..Txn::default()

@@ -46,9 +46,6 @@ async fn a_run_goes_from_post_to_finished_job() {
         let response = get_output(&format!("stdout?{query}")).await;
         assert!(response.status == status && response.text.contains(text), "{query}: {}", response.text);
     }
-    // Like a node of 0.6.0, the fake node does not serve files.
-    let files = get_output("files").await;
-    assert!(files.status == 501 && files.text.contains("node n1 runs an earlier release"), "{}", files.text);
     // A marker replaces the output that the node has dropped. The fake node drops bytes 25 to 35 of standard error.
     let line = format!("stderr of attempt 1 of {job}\n");
     assert_eq!(

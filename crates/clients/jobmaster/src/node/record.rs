@@ -45,6 +45,7 @@ pub(super) fn describe(
     record.security = security_status(security);
     let applications = node.applications.as_ref().map(|it| &it.installations);
     record.advertise(capabilities(&record, applications));
+    record.advertise_retired();
     if node.applications.as_ref().is_some_and(|applications| applications.ports.is_some()) {
         record.advertise(Capability::PORT_RANGE);
     }
@@ -71,16 +72,14 @@ pub(super) fn describe(
 
 /// Returns the capabilities that this node advertises.
 fn capabilities(node: &NodeRecord, applications: Option<&Installations>) -> Capabilities {
-    let always = [Capability::EARLIER_STATE, Capability::PACKAGE_CLASSES, Capability::SYSTEM_PROPERTIES];
     let flink_client = node.flink_home.is_some().then_some(Capability::FLINK_CLIENT);
-    let dispatching = node.is_dispatcher().then_some(Capability::LEDGERS);
     let scripts = node
         .flink_home
         .as_ref()
         .and_then(|home| line_of(Path::new(home)).ok())
         .map(|_| Capability::FLINK_SCRIPTS);
     let mut all: Capabilities =
-        always.into_iter().chain(flink_client).chain(dispatching).chain(scripts).collect();
+        [Capability::SYSTEM_PROPERTIES].into_iter().chain(flink_client).chain(scripts).collect();
     applications.iter().flat_map(|it| it.homes.keys()).for_each(|line| all.insert_flink(line));
     if applications.is_some_and(Installations::can_check_jobs) {
         all.insert(Capability::CHECKS);

@@ -245,7 +245,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_replica_that_reports_an_old_version_delays_a_registration() {
-        assert_eq!(old_replica(Some(&Replicas([None, Some("0.6.0+0df8c452")]))).await, None);
+        assert_eq!(old_replica(Some(&Replicas([None, Some("0.7.0+16538ec6")]))).await, None);
         let problem = old_replica(Some(&Replicas([None, Some("0.5.0")]))).await.unwrap();
         assert!(problem.starts_with("replica r2 has version 0.5.0,"), "{problem}");
     }

@@ -4,7 +4,7 @@
 //! identifies a file by hashing it, so it cannot mistake a damaged file for the one that it needs.
 //!
 //! No transfer depends on a batch. Whatever a batch does not deliver is transferred alone, and that transfer resumes, tries
-//! other sources and reports the error. This also covers a process that lacks the routes for batches.
+//! other sources and reports the error.
 
 use std::collections::HashMap;
 use std::fmt::Display;

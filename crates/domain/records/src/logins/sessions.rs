@@ -82,8 +82,7 @@ pub fn create_session(view: &View, request: &NewSession) -> Result<Plan<()>, Rej
 
 /// Returns the record of a session that a login with a token creates. It has the rights of that token while the token is valid.
 ///
-/// No issuer has its `created_by`, so [`rights_of`] rejects it. A dispatcher of 0.6.0, which would not check the token, therefore
-/// asks for a new login.
+/// No issuer has its `created_by`, so [`rights_of`] rejects it, and it has no rights without the token.
 pub fn session_of_token(
     secret: &Secret,
     token: &TokenKey,

@@ -1,11 +1,19 @@
 //! Completes the ledger of a schedule from its history, which is all that releases up to 0.6.0 write.
+//!
+//! After a rollback, 0.6.0 has changed the history and preserved an outdated ledger. The ledger's digest of the history shows
+//! that. It is still written, because release 0.7.0 imports the history on every read of a ledger without it.
 
 use crate::record::{Mark, RunOrigin, Schedule, ScheduleEntry, ScheduleOutcome, SkipReason};
 use crate::schedules::{MAX_COUNTED, MAX_ENTRIES, Timetable};
 
 impl Schedule {
+    /// Marks the ledger as current.
+    pub(crate) fn store_history_digest(&mut self) {
+        self.ledger.history_digest = Some(self.history_digest());
+    }
+
     /// Returns a digest of what the ledger follows: the timetable, the triggered runs that wait, and the history.
-    pub(crate) fn history_digest(&self) -> u64 {
+    fn history_digest(&self) -> u64 {
         let mut hasher = blake3::Hasher::new();
         hasher.update(self.policy.cron.as_bytes()).update(self.policy.time_zone.as_bytes());
         hasher.update(&(self.manual.len() as u64).to_le_bytes());
@@ -19,9 +27,15 @@ impl Schedule {
 
     /// Adds to the ledger what only the history has. Whatever has left the history becomes unknown.
     pub(crate) fn import_history(&mut self) {
-        if self.ledger.history_digest == self.history_digest() {
+        let digest = self.history_digest();
+        // A later release writes the ledger without a digest.
+        if !self.ledger.eras.is_empty() {
+            self.ledger.history_digest.get_or_insert(digest);
+        }
+        if self.ledger.history_digest == Some(digest) {
             return;
         }
+
         let Ok(table) = self.timetable() else { return };
         self.ledger.begin_era(&self.policy);
         if self.history.len() - self.active_jobs().count() >= MAX_ENTRIES {

@@ -10,7 +10,7 @@ mod register;
 use kv_client::Stored;
 
 use crate::keys::NodeKey;
-use crate::record::{Capability, Node, NodeRef};
+use crate::record::{Node, NodeRef};
 use crate::rejection::Rejection;
 use crate::view::View;
 
@@ -60,12 +60,6 @@ pub fn live_nodes(view: &View) -> Result<Vec<(NodeRef, Stored<Node>)>, Rejection
     let mut nodes = live(view)?;
     nodes.retain(|(_, node)| node.runs_jobs());
     Ok(nodes)
-}
-
-/// Returns the name of a registered dispatcher that lacks a capability. Scope: the nodes.
-pub fn dispatcher_without(view: &View, capability: Capability) -> Result<Option<String>, Rejection> {
-    let lacks = |node: &Node| node.is_dispatcher() && !node.capabilities.contains(capability);
-    Ok(live(view)?.into_iter().find(|(_, node)| lacks(node)).map(|(id, _)| id.node))
 }
 
 /// True if a node with this name is registered.

@@ -9,7 +9,7 @@
 //! is only kept for longer.
 //!
 //! A notice is stored as a package request, under an id that no client can choose. Replicas let a node write for other
-//! nodes only under `/icp/`, and release 0.6.0 sends and reads exactly this form.
+//! nodes only under `/icp/`.
 
 use std::collections::BTreeSet;
 

@@ -16,8 +16,9 @@ pub(crate) struct Ledger {
     pub horizon_ms: Option<u64>,
     /// The failed due times whose spans were dropped, until they are dismissed.
     pub forgotten_failures: u64,
-    /// The digest of the schedule's history when this was written. A dispatcher of 0.6.0 changes only the history.
-    pub history_digest: u64,
+    /// The digest of the schedule's history when this was written. Only `migrations::schedules` reads it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub history_digest: Option<u64>,
     /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,

@@ -77,7 +77,7 @@ impl Schedule {
     /// Bounds the ledger, and marks it as current. Every change of the history or of the timetable ends with this.
     pub(crate) fn seal(&mut self) {
         self.ledger.trim(self.last_backfill.as_ref().map(|it| (it.first, it.last)));
-        self.ledger.history_digest = self.history_digest();
+        self.store_history_digest();
     }
 
     fn add_to_history(&mut self, table: &Timetable, entry: ScheduleEntry) {

@@ -1,13 +1,12 @@
 //! Tests that a job goes only to a node with the capabilities it requires. Also tests how
 //! capabilities, requirements and a dispatcher's URL scheme are stored.
 
-use kv_client::record::{from_bytes, to_bytes};
+use kv_client::record::from_bytes;
 use records::jobs::{self, Driven};
 use records::keys::JobKey;
 use records::record::{Capabilities, Capability, Engine, Job, Node, Placed, Role};
 use records::runs::Admission;
 use records::{Class, TxnBuilder, nodes, testing};
-use serde_json::Value;
 
 use crate::world::{Proc, World, admit_request, drive_request, job, node};
 
@@ -45,43 +44,26 @@ fn record(world: &World) -> Job {
 #[test]
 fn a_job_waits_for_a_capable_node() {
     let (world, _, mut request) = before_the_upgrade();
-    request.requires = Capability::PACKAGE_CLASSES.into();
+    request.requires = Capability::SYSTEM_PROPERTIES.into();
     world.admit(&request);
-    assert_waits(&world, "capabilities package-classes: upgrade a node");
-    let new = capable_node(&world, Capability::PACKAGE_CLASSES);
+    assert_waits(&world, "capabilities system-properties: upgrade a node");
+    let new = capable_node(&world, Capability::SYSTEM_PROPERTIES);
     assert_eq!(drive(&world), Driven::Placed(new.me), "although the other node has more free slots");
 }
 
 #[test]
 fn a_retired_requirement_keeps_no_job_waiting() {
     let (world, old, mut request) = before_the_upgrade();
-    request.requires = serde_json::from_str(r#"["file-modes", "jar-launch"]"#).unwrap();
+    request.requires = serde_json::from_str(r#"["file-modes", "jar-launch", "package-classes"]"#).unwrap();
     request.spec.configuration.insert("env.java.opts.all".into(), "-Xmx1g".into());
     world.admit(&request);
     assert_eq!(drive(&world), Driven::Placed(old.me));
 }
 
 #[test]
-fn a_registration_has_the_names_that_the_previous_release_checks() {
-    let of_every_process = "autoscaling calendar cordon deployments environment file-modes files graphs identities \
-        indexes jar-launch jvm-options package-notices placement pruning replacements resources samples secrets \
-        spread-copies standby start-state teams yielding-standbys";
-    for role in [Role::Dispatcher, Role::Jobmaster] {
-        let mut record = node(&[role], 0, "boot");
-        record.advertise(Capability::LEDGERS);
-        record.advertise(Capability::REATTACH);
-        assert_eq!(record.capabilities.to_string(), "ledgers,reattach");
-        let stored: Value = serde_json::from_slice(&to_bytes(&record)).unwrap();
-        let has = |name: &str| stored["capabilities"].as_array().unwrap().contains(&name.into());
-        assert!(of_every_process.split(' ').all(has), "{stored}");
-        assert_eq!(has("schedules"), record.is_dispatcher());
-    }
-}
-
-#[test]
 fn a_misplaced_job_is_not_claimed_and_its_wait_reason_names_the_capability() {
     let (world, old, mut request) = before_the_upgrade();
-    request.requires = Capability::PACKAGE_CLASSES.into();
+    request.requires = Capability::SYSTEM_PROPERTIES.into();
     // More than the one slot of the capable node below, so that the job keeps waiting.
     request.spec.parallelism = 2;
     world.admit(&request);
@@ -101,8 +83,8 @@ fn a_misplaced_job_is_not_claimed_and_its_wait_reason_names_the_capability() {
         world.rejection_of(|view| testing::claim(view, &job(1), &old.me, old.lease)).class,
         Class::NotYet
     );
-    capable_node(&world, Capability::PACKAGE_CLASSES);
-    assert_waits(&world, "largest node has 1, among the nodes with the capabilities package-classes");
+    capable_node(&world, Capability::SYSTEM_PROPERTIES);
+    assert_waits(&world, "largest node has 1, among the nodes with the capabilities system-properties");
 }
 
 #[test]

@@ -42,6 +42,7 @@ mod ownership;
 mod package_campaign;
 mod package_inspection;
 mod placement;
+mod previous_release;
 mod progress;
 mod provenance;
 mod register;

@@ -13,6 +13,8 @@ use records::record::{
 };
 use serde_json::{Value, json};
 
+use crate::world::without_policy_copy;
+
 const JOB: &str = include_str!("../../testdata/job-with-history.json");
 const NODE: &str = include_str!("../../testdata/node-with-security.json");
 const RUN: &str = include_str!("../../testdata/run-held.json");
@@ -81,7 +83,7 @@ fn samples() -> Vec<(String, Value)> {
             let value = value.unwrap();
             let records = [&value].into_iter().chain(value.as_object().unwrap().values());
             for record in records.filter(|record| record.get("v").is_some()) {
-                samples.push((name.to_string(), without_hold(record.clone())));
+                samples.push((name.to_string(), without_policy_copy(without_hold(record.clone()))));
             }
         }
     }
@@ -185,8 +187,6 @@ fn every_struct_of_every_sample_keeps_an_unknown_field() {
         let (rewrite, mut pointers) = (rewrite_of(&sample), Vec::new());
         let sample = rewrite(&sample).expect(&file);
         find_structs(&sample, "", &mut pointers);
-        // A deployment writes this copy from its policy.
-        pointers.retain(|pointer| pointer != "/autoscale");
         for pointer in pointers {
             let mut later = sample.clone();
             later.pointer_mut(&pointer).unwrap()["later"] = json!({ "deep": [1.5] });
@@ -285,7 +285,7 @@ fn a_stored_wait_cause_counts_only_beside_its_own_text() {
     assert_eq!(read(&stored).wait_cause(), Some(WaitCause::Other));
     assert_eq!(json!(read(&stored)), stored);
 
-    // Release 0.6.0 replaces or removes only the text.
+    // After a rollback, release 0.6.0 has replaced or removed only the text.
     stored["waiting"] = json!("Flink is restarting the job");
     assert_eq!(read(&stored).wait_cause(), Some(WaitCause::FlinkRestart));
     stored.as_object_mut().unwrap().remove("waiting");

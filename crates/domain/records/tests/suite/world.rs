@@ -322,11 +322,21 @@ pub(crate) fn without_hold(stored: &str) -> String {
     stored.trim_end().replace(r#""pause_ms":9007199254740990,"#, "")
 }
 
-/// Checks that a record encodes to the JSON of a stored sample, apart from the order of its fields and a hold.
+/// Removes the copy of its settings that a deployment had at its top level in releases up to 0.7.0.
+pub(crate) fn without_policy_copy(mut record: serde_json::Value) -> serde_json::Value {
+    let copied = "savepoint_format restore_timeout prune_state_after stall_timeout restart_after_stall start_early autoscale";
+    if record.get("generations").is_some() {
+        record.as_object_mut().unwrap().retain(|name, _| !copied.split(' ').any(|copy| copy == name));
+    }
+    record
+}
+
+/// Checks that a record encodes to the JSON of a stored sample, apart from the order of its fields, a hold and a policy's copy.
 #[track_caller]
 pub(crate) fn assert_encodes_to<T: kv_client::Record>(record: &T, stored: &str) {
     let json = |bytes: &[u8]| serde_json::from_slice::<serde_json::Value>(bytes).unwrap();
-    assert_eq!(json(&kv_client::to_bytes(record)), json(without_hold(stored).as_bytes()));
+    let expected = without_policy_copy(json(without_hold(stored).as_bytes()));
+    assert_eq!(json(&kv_client::to_bytes(record)), expected);
 }
 
 /// Returns a node record. Its work directory is the part of `boot` before the first hyphen.

@@ -22,7 +22,7 @@ const LONG_POLL: Duration = Duration::from_secs(10);
 /// The minimum interval between the requests for a stream that keeps growing, so that each brings many lines.
 const BUSY_INTERVAL: Duration = Duration::from_millis(200);
 /// The minimum interval between requests that bring nothing. A server does not wait if the attempt has ended or its node is
-/// down, and neither does one of 0.6.0.
+/// down.
 const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 /// Size of a [`Tail`]. The store keeps as much of a failed attempt.
 const TAIL_BYTES: u64 = 4096;

@@ -2,30 +2,22 @@
 
 use std::path::Path;
 
-use records::{record::Capability, schedules::ScheduleChanged};
+use records::schedules::ScheduleChanged;
 use reqwest::{Method, RequestBuilder};
 use rest_types::{ScheduleDetails, ScheduleRequest, Schedules};
 use serde::de::DeserializeOwned;
 
 use super::{
-    Client, Dispatchers,
+    Client,
     deployments::{Parameters, with_query},
     rest::parse,
 };
 use crate::exit::Failure;
 
 impl Client<'_> {
-    async fn ask_of_schedules<T: DeserializeOwned>(self, method: Method, path: &str) -> Result<T, Failure> {
-        self.ask_among(&self.dispatchers().await?, method, path).await
-    }
-
     /// Sends a request without a body. It is retried on other dispatchers, so a POST needs a request id.
-    async fn ask_among<T: DeserializeOwned>(
-        self,
-        dispatchers: &Dispatchers,
-        method: Method,
-        path: &str,
-    ) -> Result<T, Failure> {
+    async fn ask_of_schedules<T: DeserializeOwned>(self, method: Method, path: &str) -> Result<T, Failure> {
+        let dispatchers = self.dispatchers().await?;
         let with_timeout = async |request: RequestBuilder| Ok(request.timeout(self.timeout()));
         parse(dispatchers.call(method, path, true, with_timeout).await?).await
     }
@@ -75,13 +67,7 @@ impl Client<'_> {
         action: &str,
         query: &Parameters<'_>,
     ) -> Result<ScheduleChanged, Failure> {
-        let dispatchers = match action {
-            // A dispatcher of 0.6.0 would repeat successes, and its response would look as if there was nothing to run.
-            "backfill" => self.upgraded_dispatchers(Capability::LEDGERS, "backfills").await?,
-            _ => self.dispatchers().await?,
-        };
-        self.ask_among(&dispatchers, Method::POST, &with_query(&format!("/schedules/{name}/{action}"), query))
-            .await
+        self.ask_of_schedules(Method::POST, &with_query(&format!("/schedules/{name}/{action}"), query)).await
     }
 
     /// Returns the warnings of the deletion.

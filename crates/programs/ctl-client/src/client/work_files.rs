@@ -48,17 +48,7 @@ impl WorkDir {
 
     async fn page(&mut self, path: &WorkPath, cursor: &str) -> Result<WorkFiles, Failure> {
         let route = self.route(path, &format!("cursor={}", encode_value(cursor)));
-        let response =
-            self.dispatchers.simple(Method::GET, &route, self.timeout).await.map_err(|failure| {
-                // A dispatcher of 0.6.0 takes the route for that of an output stream.
-                if failure.to_string().starts_with("unknown query parameter") {
-                    Failure::unsupported(
-                        "the dispatcher runs an earlier release, which does not serve a job's files",
-                    )
-                } else {
-                    failure
-                }
-            })?;
+        let response = self.dispatchers.simple(Method::GET, &route, self.timeout).await?;
         let page: WorkFiles = rest::parse(response).await?;
         self.attempt = Some(page.attempt);
         self.is_trimmed |= page.trimmed;

@@ -123,6 +123,6 @@ async fn flags_before_the_jar_configure_the_run_and_flags_after_it_go_to_the_job
     cluster.exits(&format!("run submit --env JOB_ID=1 {JAR}"), exit::USAGE, "JOB_ID is reserved").await;
     // `node list` shows the processes' capabilities.
     let listed = cluster.json("node list").await.to_string();
-    assert!(listed.contains("ledgers") && listed.contains("system-properties"), "{listed}");
+    assert!(listed.contains("system-properties"), "{listed}");
     stop_all(cluster, nodes).await;
 }

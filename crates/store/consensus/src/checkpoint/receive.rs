@@ -21,11 +21,6 @@ pub(crate) async fn read_offer<R: AsyncRead + Unpin>(from: &mut R) -> io::Result
     loop {
         match read_frame(from, SILENCE).await?.head::<SenderMessage>()? {
             SenderMessage::Offer(start, fingerprint) => return Ok(Some(Offer { start, fingerprint })),
-            SenderMessage::OfferFull(..) => {
-                return Err(invalid(
-                    "the peer has a checkpoint of feature level 5 or lower: upgrade the peer",
-                ));
-            }
             SenderMessage::None => return Ok(None),
             SenderMessage::Working => {}
             other => {

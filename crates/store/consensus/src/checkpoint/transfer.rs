@@ -64,8 +64,7 @@ pub(crate) enum SenderMessage {
     None,
     /// A keep-alive, while the sender builds or reads the checkpoint.
     Working,
-    /// Offers a full checkpoint, which is rejected. 0.6.0 sends it while its cluster's feature level is below 6.
-    OfferFull(Start, Fingerprint),
+    Unused5,
     /// Starts the transfer.
     Offer(Start, Fingerprint),
     /// Live records of one table, in the tail: `id (i64, u64) | payload length u32`, by ascending id.
@@ -298,7 +297,6 @@ mod tests {
         check("records", &SenderMessage::Records);
         check("none", &SenderMessage::None);
         check("sender-working", &SenderMessage::Working);
-        check("offer", &SenderMessage::OfferFull(start.clone(), fingerprint));
         check("offer-tables", &SenderMessage::Offer(start, fingerprint));
         check("list", &SenderMessage::List { are_values: true });
         check("payloads", &SenderMessage::Payloads);

@@ -79,7 +79,7 @@ impl Rig {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hello_of_an_unsupported_protocol_is_rejected_after_its_cluster_name() {
+async fn a_hello_of_an_unsupported_protocol_or_of_another_cluster_is_rejected() {
     let rig = Rig::start().await;
     let rejection =
         async |hello: Hello| link::open(&TcpNet, &hello, &rig.addr, SOON).await.map(drop).unwrap_err();
@@ -88,7 +88,8 @@ async fn a_hello_of_an_unsupported_protocol_is_rejected_after_its_cluster_name()
         let error = rejection(hello(purpose)).await;
         assert!(error.to_string().contains("peer protocol 1 is not supported"), "{error}");
     }
-    let error = rejection(Hello { cluster_name: "other".into(), ..hello(Purpose::Discovery) }).await;
+    let supported = rig.me.hello(Purpose::Discovery, rig.me.member_id);
+    let error = rejection(Hello { cluster_name: "other".into(), ..supported }).await;
     assert!(matches!(PeerError::of(&error), Some(PeerError::OtherCluster(..))), "{error}");
     rig.handle.shutdown().await;
 }

@@ -207,17 +207,16 @@ impl PeerServer {
         if hello.magic != MAGIC {
             return Some("this port is for metastore replicas".into());
         }
-        let cluster_name = self.cluster_name.read();
-        if hello.cluster_name != *cluster_name {
-            return Some(format!("{OTHER_CLUSTER}{:?}, not {:?}", *cluster_name, hello.cluster_name));
-        }
-        // After the name: 0.6.0 repeats a rejected probe with protocol 1, and reports only the second rejection.
         let Hello { purpose, protocol, .. } = *hello;
         if !purpose.protocols().contains(&protocol) {
             return Some(format!(
                 "peer protocol {protocol} is not supported for {purpose:?}; this replica uses {:?}: upgrade the older replica",
                 purpose.protocols()
             ));
+        }
+        let cluster_name = self.cluster_name.read();
+        if hello.cluster_name != *cluster_name {
+            return Some(format!("{OTHER_CLUSTER}{:?}, not {:?}", *cluster_name, hello.cluster_name));
         }
         if purpose == Purpose::Discovery {
             return None;

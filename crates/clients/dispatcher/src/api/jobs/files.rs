@@ -43,7 +43,6 @@ enum Action {
         (status = 403, description = "The caller may not change the job", body = ErrorResponse),
         (status = 404, description = "The job, the attempt or the path does not exist, or the node has deleted the directory", body = ErrorResponse),
         (status = 409, description = "WRONG_STATE: the path is not a regular file of the job's user, the file contains a secret, a secret has changed since the job's submission, or the job runs on Flink", body = ErrorResponse),
-        (status = 501, description = "An earlier release runs the node", body = ErrorResponse),
         (status = 503, description = "The node that has the directory is down", body = ErrorResponse)))]
 pub(crate) async fn files(
     State(app): State<AppState>,

@@ -39,7 +39,7 @@ const CREATE_PARAMETERS: &[&str] = &["nodes", "timeout_ms", "request", "private"
 /// schedule or a deployment holds.
 #[utoipa::path(put, path = "/icp/{name}/{version}", tag = "packages", operation_id = "icp_create",
     params(PackagePath,
-        ("nodes" = Option<String>, Query, description = "The nodes that must hold the package: `all` (default), `majority`, or comma-separated names. For a job's local file, which is private and named by its content, `all` means as many as for a JAR"),
+        ("nodes" = Option<String>, Query, description = "The nodes that must hold the package: `all` (default), `majority`, or comma-separated names. For a job's local file, which is private and named by its content, the default is as many as for a JAR"),
         ("timeout_ms" = Option<u64>, Query, description = "The timeout in milliseconds. Defaults to 5 minutes"),
         ("request" = Option<String>, Query, description = "An idempotency key: a retry with the same key refers to the same create, and resumes it if its coordinator was lost"),
         ("private" = Option<bool>, Query, description = "Remove the package automatically once no job uses it")),
@@ -59,16 +59,13 @@ pub(crate) async fn create(
     let package_id = PackageId::new(&name, &version)?;
     let query = parameters_of(&request, CREATE_PARAMETERS)?;
     let is_private = flag_of(&query, "private")?;
-    // A job's local file gets the copies of a JAR. The metactl of 0.6.0 sends `nodes=all` for it.
-    let is_local_file =
-        is_private && is_content_named(&package_id) && matches!(query.get("nodes"), None | Some("all"));
+    // By default, a job's local file gets the copies of a JAR.
+    let is_local_file = is_private && is_content_named(&package_id) && query.get("nodes").is_none();
     let origin = if is_private { "private" } else { "icp" };
     let mut passed = format!("origin={origin}{}", actor_query(&actor_of(&request)));
     for (parameter, value) in query.iter() {
-        match parameter {
-            "private" => {}
-            "nodes" if is_local_file => {}
-            _ => passed.push_str(&format!("&{parameter}={}", encode_value(value))),
+        if parameter != "private" {
+            passed.push_str(&format!("&{parameter}={}", encode_value(value)));
         }
     }
     let _permit = app.upload_permit(Caller::of(&request)).await?;

@@ -10,7 +10,7 @@ use kv_types::KeyRange;
 use records::keys::ScheduleKey;
 use records::owner_rights::OwnerRights;
 use records::ownership::{Actor, Owned as _};
-use records::record::{Capability, Schedule};
+use records::record::Schedule;
 use records::schedules::{
     self, BackfillRequest, MAX_SCHEDULES, ScheduleChange, ScheduleChanged, Selection, TriggerRequest,
     change_scope, check_name, pinned_runs, preview,
@@ -22,7 +22,6 @@ use utoipa::ToSchema;
 use crate::admission::dry_run::{DryRun, DryRunParameters};
 use crate::admission::scheduled::{Capacity, step};
 use crate::admission::script::set_statements;
-use crate::admission::settings::check_dispatchers;
 use crate::admission::sharing::check_owner_rights;
 use crate::admission::start_state::{Directories, StateReader, start_path};
 use crate::admission::template::{JarParameters, SentJar, read_body, run_template};
@@ -184,9 +183,6 @@ pub(crate) async fn act(
     let (change, query) = action_of(&action, &request)?;
     if !matches!(change, ScheduleChange::Pause | ScheduleChange::Dismiss(_)) {
         app.check_submit_enabled()?;
-    }
-    if matches!(change, ScheduleChange::Backfill(_)) {
-        check_dispatchers(&app, Capability::LEDGERS, "a backfill").await?;
     }
     let request = request_of(name, change, &query, actor_of(&request));
     let known = read(&app, &request.name).await?;

@@ -150,13 +150,6 @@ impl<'a> WorkDir<'a> {
         if status.is_success() {
             return Ok(response);
         }
-        // A node of 0.6.0 takes the route for that of an output stream, and rejects its parameters.
-        if status == StatusCode::BAD_REQUEST {
-            let text = format!(
-                "node {node} runs an earlier release, which does not serve a job's files; upgrade it"
-            );
-            return Err(RestError::new(StatusCode::NOT_IMPLEMENTED, text).into());
-        }
         let text = self.parse::<ErrorResponse>(response).await?.errors.concat();
         Err(match status {
             StatusCode::NOT_FOUND => RestError::new(status, text).into(),

@@ -64,7 +64,7 @@ async fn a_logout_ends_every_copy_of_its_cookie_and_nothing_else() {
     // A copy of the cookie cannot be exchanged for another one.
     assert_eq!(post_token(&cluster, &cookie).await.status, 403);
 
-    // A dispatcher of 0.6.0 derives the rights in this way, and would not notice that the token is revoked.
+    // Without its token, such a session has no rights.
     let settings = View::load(&cluster.kv, logins::rights_scope([&"alice".to_owned()])).await.unwrap();
     assert!(stored_sessions(&cluster).await.iter().all(|it| logins::rights_of(&settings, it).is_err()));
     // A change of single sign-on deletes the sessions without rights, but not these.
@@ -99,7 +99,7 @@ async fn a_session_ends_with_its_token() {
         [revoked.0.id.as_str()]
     );
     assert_eq!(stored_sessions(&cluster).await.len(), 3);
-    // metactl of 0.6.0 deletes only the token.
+    // An operator deletes only the token's record.
     let delete = |_: &View| Ok(TxnBuilder::new().delete(&deleted.0).returning(()));
     commit(&cluster.kv, &tokens::scope(), delete).await.unwrap();
     let expire = |view: &View| {

@@ -96,7 +96,6 @@ impl SecuredCluster {
         node.advertise(flink);
         node.flink_line = Some("2.3".to_owned());
         node.advertise(Capability::FLINK_APPLICATIONS);
-        node.advertise(Capability::EARLIER_STATE);
         change(&mut node);
         let routes = Router::new()
             .route("/state/start", post(check_start_path))

@@ -79,7 +79,7 @@ async fn the_list_of_nodes_omits_the_retired_capabilities_that_are_stored() {
     let cluster = Cluster::with_dispatchers(1).await;
     let listed = cluster.get(D1, "/nodes").await.json["nodes"][0].clone();
     let stored = cluster.record(&format!("/node/{}", listed["node"].as_str().unwrap()));
-    assert!(stored.contains("\"autoscaling\""), "{stored}");
-    assert_eq!(listed["capabilities"], json!(["ledgers"]));
+    assert!(stored.contains("\"ledgers\""), "{stored}");
+    assert_eq!(listed["capabilities"], json!([]));
     cluster.stop().await;
 }

@@ -133,7 +133,6 @@ impl Follower {
             Condition::Restarting => {
                 return Next::ReportRestart { restart_ms: self.history.last_restart_ms() };
             }
-            // Dispatchers of 0.6.0 recognize a restore by its exact text, so nothing may be added to it.
             Condition::Initializing => return Next::Report(Some(WaitReason::restore())),
             Condition::Missing(time) if time >= self.forgotten_after => return Next::GiveUp,
             Condition::Missing(_) => Some(AWAITS_RECOVERY.to_owned()),

@@ -1,6 +1,7 @@
 //! Says why no node takes a job.
 //!
-//! Release 0.6.0 recognizes parts of these texts, so [`WaitReason::message`] rewords them for users.
+//! [`WaitReason::message`] rewords some of these texts for users. They cannot be stored in that wording yet: release 0.7.0
+//! would reword them a second time, and its scheduler would overwrite them.
 
 use super::fleet::Fleet;
 use super::node::{LiveNode, Shape};
@@ -64,8 +65,23 @@ pub(super) fn involves_capabilities(fleet: &Fleet, line: &LineKey, cause: Cause)
         && fleet.nodes().iter().any(|node| !node.capabilities.covers(&line.shape.capabilities))
 }
 
-/// True if two reasons differ at most in their numbers.
-pub(super) fn has_same_words(one: &str, other: &str) -> bool {
+/// True if a job's stored reason says what `current` says, possibly in the wording of another release.
+pub(super) fn is_current(stored: &WaitReason, current: &WaitReason, cause: Cause) -> bool {
+    if stored == current {
+        return true;
+    }
+    let stored_text = stored.message();
+    let current_text = current.message();
+    if cause == Cause::Busy {
+        // The number of free slots changes all the time, and is no reason for a write.
+        has_same_words(&stored_text, &current_text)
+    } else {
+        stored.cause() == current.cause() && stored_text == current_text
+    }
+}
+
+/// True if two texts differ at most in their numbers.
+fn has_same_words(one: &str, other: &str) -> bool {
     let is_kept = |byte: &u8| !byte.is_ascii_digit();
     one.bytes().filter(is_kept).eq(other.bytes().filter(is_kept))
 }

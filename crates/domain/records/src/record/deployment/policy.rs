@@ -8,7 +8,6 @@ use utoipa::ToSchema;
 
 use super::scaling::Autoscale;
 use crate::record::{SavepointFormat, TimeLimit};
-use crate::stored::is_default;
 
 const DEFAULT_RESTORE_TIMEOUT_MS: u64 = 3_600_000;
 
@@ -92,63 +91,5 @@ impl Default for DeploymentPolicy {
 impl DeploymentPolicy {
     pub(crate) fn restore_timeout_ms(&self) -> u64 {
         self.restore_timeout.map_or(DEFAULT_RESTORE_TIMEOUT_MS, TimeLimit::millis)
-    }
-}
-
-/// A copy of some settings at the top level of the record. The first release with deployments erased them from a stored
-/// policy, so its data has only the copy. It is still written because release 0.6.0 overwrites the policy with it.
-#[derive(Serialize, Deserialize)]
-pub(super) struct LaterSettings {
-    #[serde(default, skip_serializing_if = "is_default")]
-    savepoint_format: Option<SavepointFormat>,
-    #[serde(default, skip_serializing_if = "is_default")]
-    restore_timeout: Option<TimeLimit>,
-    #[serde(default, skip_serializing_if = "is_default")]
-    prune_state_after: Option<TimeLimit>,
-    #[serde(default, skip_serializing_if = "is_default")]
-    stall_timeout: Option<TimeLimit>,
-    #[serde(default, skip_serializing_if = "is_default")]
-    restart_after_stall: Option<TimeLimit>,
-    #[serde(default, skip_serializing_if = "is_default")]
-    start_early: Option<bool>,
-    #[serde(default, skip_serializing_if = "is_default")]
-    autoscale: Option<Autoscale>,
-}
-
-impl LaterSettings {
-    pub(crate) fn of(policy: DeploymentPolicy) -> Self {
-        let DeploymentPolicy {
-            savepoint_format,
-            restore_timeout,
-            prune_state_after,
-            stall_timeout,
-            restart_after_stall,
-            start_early,
-            autoscale,
-            ..
-        } = policy;
-        Self {
-            savepoint_format,
-            restore_timeout,
-            prune_state_after,
-            stall_timeout,
-            restart_after_stall,
-            start_early,
-            autoscale,
-        }
-    }
-
-    /// Fills in the settings that `policy` lacks.
-    pub(crate) fn apply_to(self, policy: DeploymentPolicy) -> DeploymentPolicy {
-        DeploymentPolicy {
-            savepoint_format: policy.savepoint_format.or(self.savepoint_format),
-            restore_timeout: policy.restore_timeout.or(self.restore_timeout),
-            prune_state_after: policy.prune_state_after.or(self.prune_state_after),
-            stall_timeout: policy.stall_timeout.or(self.stall_timeout),
-            restart_after_stall: policy.restart_after_stall.or(self.restart_after_stall),
-            start_early: policy.start_early.or(self.start_early),
-            autoscale: policy.autoscale.or(self.autoscale),
-            ..policy
-        }
     }
 }

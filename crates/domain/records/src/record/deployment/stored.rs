@@ -11,7 +11,6 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::phase::{Activity, Goal, Phase, SavedState};
-use super::policy::LaterSettings;
 use super::{Deployment, Generation, RESTORED};
 use crate::stored::{UnknownFields, is_default};
 
@@ -23,8 +22,6 @@ struct Displaced {
     /// By the number of the generation.
     #[serde(default, skip_serializing_if = "is_default")]
     flink_lines: BTreeMap<String, String>,
-    #[serde(flatten)]
-    later_settings: LaterSettings,
     /// When reading, the fields that remain for the deployment's `extra`.
     #[serde(flatten)]
     rest: Extra,
@@ -47,7 +44,6 @@ impl Serialize for Deployment {
         let displaced = Displaced {
             maybe_stale: self.current.as_ref().is_some_and(|current| current.phase.is_confirming()),
             flink_lines: self.generations.iter().filter_map(line).collect(),
-            later_settings: LaterSettings::of(self.policy.clone()),
             rest: Extra::new(),
         };
         StoredDeployment { record: self, displaced }.serialize(serializer)
@@ -57,10 +53,10 @@ impl Serialize for Deployment {
 impl<'de> Deserialize<'de> for Deployment {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let mut record = Deployment::deserialize(deserializer)?;
-        let Displaced { maybe_stale, mut flink_lines, later_settings, rest } =
+        let Displaced { maybe_stale, mut flink_lines, rest } =
             Displaced::deserialize(mem::take(&mut record.extra)).map_err(D::Error::custom)?;
         record.extra = rest;
-        record.policy = later_settings.apply_to(record.policy);
+        record.take_policy_copy().map_err(D::Error::custom)?;
         for generation in &mut record.generations {
             generation.flink_line = flink_lines.remove(&generation.number.to_string());
         }
@@ -163,9 +159,6 @@ pub(super) enum StoredState {
     Empty,
     At {
         path: String,
-        /// Unused, but release 0.6.0 cannot parse a record without it.
-        #[serde(default)]
-        probes: u32,
         #[serde(flatten)]
         extra: UnknownFields,
     },
@@ -176,7 +169,7 @@ impl From<StoredState> for SavedState {
     fn from(stored: StoredState) -> Self {
         match stored {
             StoredState::Empty => Self::Empty,
-            StoredState::At { path, extra, .. } => Self::At { path, extra },
+            StoredState::At { path, extra } => Self::At { path, extra },
             StoredState::Missing(reason) => Self::Missing(reason),
         }
     }
@@ -186,7 +179,7 @@ impl From<SavedState> for StoredState {
     fn from(state: SavedState) -> Self {
         match state {
             SavedState::Empty => Self::Empty,
-            SavedState::At { path, extra } => Self::At { path, probes: 0, extra },
+            SavedState::At { path, extra } => Self::At { path, extra },
             SavedState::Missing(reason) => Self::Missing(reason),
         }
     }

@@ -1,46 +1,16 @@
 //! Describes what a node can do, and what a job requires of its node.
 //!
 //! A capability depends on the node's configuration, or is new in this release. What every process of the previous
-//! release can do needs none.
+//! release can do needs none: `migrations::capabilities` retires its name.
 
 use std::collections::BTreeSet;
 use std::fmt;
 use std::hash::{Hash, Hasher};
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Serialize, Serializer};
 
 use super::node::Node;
 use crate::record::{Engine, Job, LaunchKey, SCHEDULE_VARIABLES};
-
-/// The former capabilities, which every process has. Stored records may still require them, so a set only preserves them.
-/// [`Node::advertise`] writes them for release 0.6.0, which checks them.
-const RETIRED: [&str; 25] = [
-    "autoscaling",
-    "calendar",
-    "cordon",
-    "deployments",
-    "environment",
-    "file-modes",
-    "files",
-    "graphs",
-    "identities",
-    "indexes",
-    "jar-launch",
-    "jvm-options",
-    "package-notices",
-    "placement",
-    "pruning",
-    "replacements",
-    "resources",
-    "samples",
-    "schedules",
-    "secrets",
-    "spread-copies",
-    "standby",
-    "start-state",
-    "teams",
-    "yielding-standbys",
-];
 
 /// A feature that not every node has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,12 +36,6 @@ impl Capability {
     pub const STANDBY_JOB_MANAGERS: Self = Self("standby-jobmanagers");
     /// Keeps the ports of Flink applications within `engine.flink.listen-range`. No job requires it.
     pub const PORT_RANGE: Self = Self("port-range");
-    /// Searches the state directory for what earlier deployments of a name have left.
-    pub const EARLIER_STATE: Self = Self("earlier-state");
-    /// Runs a class of a package, for a job that has no JAR of its own.
-    pub const PACKAGE_CLASSES: Self = Self("package-classes");
-    /// Of a dispatcher: keeps the ledgers of schedules, and follows them in a backfill.
-    pub const LEDGERS: Self = Self("ledgers");
 
     /// Returns the name that records and listings use.
     pub fn as_str(self) -> &'static str {
@@ -82,9 +46,9 @@ impl Capability {
 /// A set of capability names. It keeps the names that only later releases know.
 #[derive(Debug, Clone, Default)]
 pub struct Capabilities {
-    names: BTreeSet<String>,
-    /// The stored names that are in `RETIRED`. They are written back, and are otherwise ignored.
-    retired: Vec<&'static str>,
+    pub(crate) names: BTreeSet<String>,
+    /// The stored names of former capabilities. They are written back, and are otherwise ignored.
+    pub(crate) retired: Vec<&'static str>,
 }
 
 impl PartialEq for Capabilities {
@@ -104,14 +68,6 @@ impl Hash for Capabilities {
 impl Serialize for Capabilities {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         self.names().chain(self.retired.iter().copied()).collect::<BTreeSet<_>>().serialize(serializer)
-    }
-}
-
-impl<'de> Deserialize<'de> for Capabilities {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let mut names = BTreeSet::<String>::deserialize(deserializer)?;
-        let retired = RETIRED.into_iter().filter(|name| names.remove(*name)).collect();
-        Ok(Self { names, retired })
     }
 }
 
@@ -187,9 +143,6 @@ impl Node {
     /// Adds to the capabilities that the node advertises.
     pub fn advertise(&mut self, capabilities: impl Into<Capabilities>) {
         self.capabilities.merge(capabilities.into());
-        // Release 0.6.0 leaves a share of the schedules to every process that has `schedules`.
-        let retired = RETIRED.into_iter().filter(|name| *name != "schedules" || self.is_dispatcher());
-        self.capabilities.retired = retired.collect();
     }
 }
 

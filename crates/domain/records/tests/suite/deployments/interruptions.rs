@@ -156,7 +156,7 @@ fn a_cause_is_not_rewritten_while_dispatchers_run_different_versions() {
     // The first step notices the outage, which becomes a problem after 60 s.
     reconcile_after_secs(&mut model, 1);
     reconcile_after_secs(&mut model, 60);
-    for version in ["0.6.0", "0.7.0"] {
+    for version in ["0.7.0", "0.8.0"] {
         let me = model.world.dispatcher(version).me;
         let mut node = model.world.view().get(&NodeKey::new(&me.node)).unwrap().unwrap().value;
         node.version = version.into();

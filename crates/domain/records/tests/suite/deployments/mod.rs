@@ -183,10 +183,6 @@ fn newer_fields_are_pinned_and_survive_a_rewrite_by_the_first_release() {
         .unwrap()
         .retain(|name, _| !["savepoint-format", "restore-timeout"].contains(&&**name));
     assert_eq!(from_bytes::<Deployment>(rewritten.to_string().as_bytes()).unwrap(), record);
-    // The next release writes neither the top-level copy of those fields nor `probes`.
-    let mut next: serde_json::Value = serde_json::from_str(&stored[0].replace(r#","probes":0"#, "")).unwrap();
-    next.as_object_mut().unwrap().remove("savepoint_format").unwrap();
-    assert_eq!(from_bytes::<Deployment>(next.to_string().as_bytes()).unwrap(), record);
     assert_eq!(record.generations[0].flink(), Some("1.20"));
     assert_eq!(record.events.len(), 6);
     assert_eq!(record.policy.savepoint_format, Some(records::record::SavepointFormat::Native));

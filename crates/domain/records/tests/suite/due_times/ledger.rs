@@ -273,7 +273,7 @@ fn a_schedule_that_loses_its_due_times_to_overlaps_has_a_problem() {
 }
 
 /// Stores the schedule as 0.6.0 would have, after `edit`.
-fn store_as_the_last_release(model: &Model, edit: impl Fn(&mut serde_json::Value)) {
+fn store_without_ledger(model: &Model, edit: impl Fn(&mut serde_json::Value)) {
     let text = String::from_utf8_lossy(&kv_client::record::to_bytes(&model.record())).into_owned();
     let mut stored = serde_json::from_str::<serde_json::Value>(&text).unwrap();
     stored.as_object_mut().unwrap().remove("ledger").unwrap();
@@ -286,12 +286,12 @@ fn store_as_the_last_release(model: &Model, edit: impl Fn(&mut serde_json::Value
 }
 
 #[test]
-fn the_history_of_the_last_release_is_read_as_its_users_meant_it() {
+fn a_history_without_a_ledger_is_read_as_its_users_meant_it() {
     // A run by hand has named a date, and is active at the upgrade.
     let mut model = nightly(Overlap::Skip);
     model.request(trigger("2026-12-02T00:00", false)).unwrap();
     model.settle();
-    store_as_the_last_release(&model, |_| {});
+    store_without_ledger(&model, |_| {});
     end_runs(&mut model, &[JobState::Finished]);
     assert_eq!(states(&model, "2026-12-02", "2026-12-02"), "1 finished");
 
@@ -301,18 +301,18 @@ fn the_history_of_the_last_release_is_read_as_its_users_meant_it() {
     end_runs(&mut model, &[JobState::Finished; 2]);
     model.policy.cron = "0 22 * * *".into();
     model.apply().unwrap();
-    store_as_the_last_release(&model, |_| {});
+    store_without_ledger(&model, |_| {});
     assert_eq!(states(&model, "2027-01-01", "2027-01-01"), "1 pending");
 
     // One entry has several rejections.
     let mut model = nightly(Overlap::Skip);
     model.run_at_minute(3 * DAY + 150);
-    store_as_the_last_release(&model, |stored| stored["history"][0]["reason"] = "rejected".into());
+    store_without_ledger(&model, |stored| stored["history"][0]["reason"] = "rejected".into());
     assert_eq!(states(&model, "2027-01-01", "2027-01-04"), "3 failed, 1 active");
 }
 
 #[test]
-fn a_schedule_of_the_last_release_repeats_nothing() {
+fn a_schedule_without_a_ledger_repeats_nothing() {
     for (days, expected) in [(3, "1 failed, 2 finished"), (23, "3 unknown, 1 failed, 19 finished")] {
         let mut model = nightly(Overlap::Skip);
         for day in 0..days {
@@ -322,7 +322,7 @@ fn a_schedule_of_the_last_release_repeats_nothing() {
         }
         // The last run has left 20 others in the history.
         model.run_at_minute(days * DAY + 150);
-        store_as_the_last_release(&model, |_| {});
+        store_without_ledger(&model, |_| {});
         let last = format!("2027-01-{days:02}");
         assert_eq!(states(&model, "2027-01-01", &last), expected);
         let runs = model

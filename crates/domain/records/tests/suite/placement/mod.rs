@@ -1,7 +1,7 @@
 //! Tests the scheduler: order, reservations, quotas, time limits, secrets and wait reasons.
 
 mod applications;
-mod cluster;
+pub(crate) mod cluster;
 mod costs;
 mod odd_nodes;
 mod property;

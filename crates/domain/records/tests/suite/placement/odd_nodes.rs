@@ -198,7 +198,7 @@ fn a_job_waits_while_the_disk_of_the_only_node_is_full() {
 fn a_node_without_a_sandbox_gets_no_job_and_claims_none() {
     let mut cluster = with_slots(&[1]);
     let id = cluster.submit("u", Slots(1), json!({}));
-    // A dispatcher of 0.6.0 ignores the fault, and places the job.
+    // The job is placed before the node reports the fault.
     cluster.now_ms += 1000;
     for dispatcher in 0..2 {
         cluster.run_scheduler(dispatcher, &cluster.world.view());

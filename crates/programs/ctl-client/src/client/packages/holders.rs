@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 
 use records::{
-    PackageId, Scope,
-    keys::PinKey,
-    packages::{PackageHolder, held_by, read_holders},
+    PackageId,
+    packages::{PackageHolder, read_holders},
 };
 use reqwest::Method;
 use serde::Deserialize;
@@ -29,8 +28,7 @@ struct Listed {
 struct ListedPackage {
     name: String,
     version: String,
-    /// A dispatcher of 0.6.0 omits it.
-    held_by: Option<Vec<PackageHolder>>,
+    held_by: Vec<PackageHolder>,
 }
 
 impl Source<'_> {
@@ -44,12 +42,7 @@ impl Source<'_> {
             Via::Rest(rest) => (rest, self.client.timeout()),
         };
         let listed: Listed = parse(rest.simple(Method::GET, "/icp", timeout).await?).await?;
-        let holders =
-            |row: ListedPackage| Some((PackageId::new(&row.name, &row.version).ok()?, row.held_by?));
-        if let Some(holders) = listed.packages.into_iter().map(holders).collect() {
-            return Ok(holders);
-        }
-        let pins = rest.read(&Scope::default().and_all::<PinKey>(), timeout).await?;
-        packages.iter().map(|package| Ok((package.clone(), held_by(&pins, package)?))).collect()
+        let holders = |row: ListedPackage| Some((PackageId::new(&row.name, &row.version).ok()?, row.held_by));
+        Ok(listed.packages.into_iter().filter_map(holders).collect())
     }
 }

@@ -12,7 +12,7 @@ use kv_types::{Op, OpReply, RangeRequest, Txn};
 use records::{
     Reader as _, Scope,
     keys::{FrozenKey, NodeKey, NodeSeenKey},
-    record::{Capability, Node},
+    record::Node,
 };
 
 use super::{Dispatchers, proxy};
@@ -40,7 +40,7 @@ impl Client<'_> {
         if !globals.dispatchers.is_empty() {
             return Dispatchers::configured(globals);
         }
-        let (urls, _) = live(globals, |_| true).await?;
+        let urls = live(globals).await?;
         if urls.is_empty() {
             return Err(Failure::unavailable(NO_DISPATCHER));
         }
@@ -64,40 +64,6 @@ impl Client<'_> {
             .iter()
             .filter_map(|kv| url_of(self.globals, &Stored::<Node>::read(kv).ok()?.value))
             .collect())
-    }
-
-    /// Like [`Self::dispatchers`], without the dispatchers that lack `capability`, which would ignore or reject `what`.
-    pub(crate) async fn upgraded_dispatchers(
-        self,
-        capability: Capability,
-        what: &str,
-    ) -> Result<Dispatchers, Failure> {
-        let globals = self.globals;
-        let (upgraded, others) = live(globals, |node| node.capabilities.contains(capability)).await?;
-        let is_configured = !globals.dispatchers.is_empty();
-        if is_configured && others.is_empty() {
-            return Dispatchers::configured(globals);
-        }
-        if upgraded.is_empty() && others.is_empty() {
-            return Err(Failure::unavailable(NO_DISPATCHER));
-        }
-        let need = format!("{what} need a dispatcher with the capability {}", capability.as_str());
-        let Some(example) = upgraded.first() else {
-            return Err(Failure::unavailable(format!("{need}: upgrade one (see metactl node list)")));
-        };
-        if !is_configured {
-            return Dispatchers::new(globals, upgraded);
-        }
-        // Any other URL may be a load balancer in front of an older dispatcher.
-        let mut urls = Dispatchers::configured(globals)?.urls;
-        urls.retain(|url| upgraded.iter().any(|upgraded| without_scheme(upgraded) == without_scheme(url)));
-        if urls.is_empty() {
-            return Err(Failure::unavailable(format!(
-                "{need}, and the configured address may lead to one without it: pass --dispatcher {example}, or upgrade \
-                 all dispatchers"
-            )));
-        }
-        Dispatchers::new(globals, urls)
     }
 }
 
@@ -148,25 +114,19 @@ impl Dispatchers {
     }
 }
 
-/// Returns the URLs of the live dispatchers that pass `is_upgraded`, and those of the others.
-async fn live(
-    globals: &Globals,
-    is_upgraded: impl Fn(&Node) -> bool,
-) -> Result<(Vec<String>, Vec<String>), Failure> {
-    let (mut upgraded, mut others) = (Vec::new(), Vec::new());
-    for node in registered(globals).await? {
-        if is_upgraded(&node) { &mut upgraded } else { &mut others }.extend(url_of(globals, &node));
-    }
-    if upgraded.is_empty()
-        && others.is_empty()
+/// Returns the URLs of the live dispatchers.
+async fn live(globals: &Globals) -> Result<Vec<String>, Failure> {
+    let mut urls: Vec<String> =
+        registered(globals).await?.iter().filter_map(|node| url_of(globals, node)).collect();
+    if urls.is_empty()
         && let Some(advice) = globals.client().freeze_advice().await
     {
-        upgraded = Box::pin(of_frozen_cluster(globals)).await.unwrap_or_default();
-        if upgraded.is_empty() {
+        urls = Box::pin(of_frozen_cluster(globals)).await.unwrap_or_default();
+        if urls.is_empty() {
             return Err(Failure::unavailable(advice));
         }
     }
-    Ok((upgraded, others))
+    Ok(urls)
 }
 
 /// Returns the records of the live dispatchers. If there are some, they are up to [`DISCOVERY_MAX_AGE`] old.
@@ -187,9 +147,6 @@ async fn registered(globals: &Globals) -> Result<Vec<Node>, Failure> {
 
 /// Returns the dispatchers of a frozen cluster. They serve, so that rights can be withdrawn, but cannot register.
 async fn of_frozen_cluster(globals: &Globals) -> Result<Vec<String>, Failure> {
-    if !globals.dispatchers.is_empty() {
-        return Ok(globals.dispatchers.clone());
-    }
     let marker = Scope::default().and_all::<FrozenKey>();
     let view = globals.client().load(marker.clone().and_all::<NodeSeenKey>()).await?;
     let mut addresses =

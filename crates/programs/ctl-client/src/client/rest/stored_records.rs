@@ -69,12 +69,9 @@ impl Dispatchers {
         prefix: &JobIdPrefix,
         timeout: Duration,
     ) -> Result<Vec<JobId>, Failure> {
-        match self.simple(Method::GET, &format!("{RECORDS}/job-ids?prefix={prefix}"), timeout).await {
-            Err(failure) if failure.code == NOT_FOUND => Err(Failure::unsupported(
-                "no dispatcher can look up a prefix of a job id: pass the whole id, or upgrade a dispatcher",
-            )),
-            response => Ok(super::parse::<MatchingJobIds>(response?).await?.jobids),
-        }
+        let response =
+            self.simple(Method::GET, &format!("{RECORDS}/job-ids?prefix={prefix}"), timeout).await?;
+        Ok(super::parse::<MatchingJobIds>(response).await?.jobids)
     }
 
     /// Waits up to `wait`, in whole seconds, for a change in `scope` after `revision`. Returns whether there may be one.

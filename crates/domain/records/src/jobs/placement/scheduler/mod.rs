@@ -14,7 +14,7 @@ use std::time::Duration;
 use kv_client::{RecordError, Stored};
 use kv_types::LeaseId;
 
-use super::explain::{describe, has_same_words};
+use super::explain::{describe, is_current};
 use super::fleet::Fleet;
 use super::gang::Gang;
 use super::node::{Holding, Shape};
@@ -500,11 +500,7 @@ impl Scheduler {
                 line.due_for_a_reason(round.elapsed_ms).filter(|(.., id)| !assigned.contains(id));
             for position in unexplained.take(budget).cloned().collect::<Vec<_>>() {
                 let (id, job) = (&position.2, self.tracked[&position.2].record.clone());
-                // The number of free slots changes all the time, and is no reason for a write.
-                let stored = job
-                    .waiting
-                    .clone()
-                    .filter(|stored| *cause == Cause::Busy && has_same_words(stored, reason));
+                let stored = job.waiting.clone().filter(|stored| is_current(stored, reason, *cause));
                 let step = wait_step(id, &job, stored.unwrap_or_else(|| reason.clone()), round.now_ms);
                 if step.writes.is_empty() {
                     line.unexplained.remove(&position);

@@ -345,7 +345,7 @@ fn a_client_restarts_only_if_a_tolerated_failure_could_cut_it_off() {
 fn an_upgrade_is_rejected_while_a_host_or_a_process_is_too_old() {
     let upgrade = || Model::new(THREE_HOSTS).restart(Some("new"));
     let mut model = upgrade();
-    model.host("b").binary = "metastored 0.6.0+0df8c452, 1000 bytes".to_owned();
+    model.host("b").binary = "metastored 0.7.0+16538ec6, 1000 bytes".to_owned();
     assert_eq!(model.objection(), "");
     model.host("b").binary = "metastored 0.1.0, 1000 bytes".to_owned();
     let objection = model.objection();
