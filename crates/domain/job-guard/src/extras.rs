@@ -13,6 +13,8 @@ const HIDDEN_PREFIX: &str = "JOB_GUARD_HIDDEN_";
 /// The allocator's settings for the guard. It allocates little, so arenas and caches for its threads would only add a fifth
 /// to its page faults.
 pub(super) const ALLOCATOR: (&str, &str) = ("_RJEM_MALLOC_CONF", "narenas:1,tcache:false");
+/// The guard's version, by which a later release decides whether it reattaches. `records::jobs` has that rule.
+const RELEASE: (&str, &str) = ("JOB_GUARD_RELEASE", env!("CARGO_PKG_VERSION"));
 /// Linux passes at most 128 KiB in one variable, and a character has up to four bytes.
 const CHUNK_CHARS: usize = 30_000;
 
@@ -42,7 +44,8 @@ impl Extras {
         let hidden =
             chunks.into_iter().enumerate().map(|(at, chunk)| (format!("{HIDDEN_PREFIX}{at}"), chunk));
         let cpus = self.cpu_millis.map(|millis| (CPU_MILLIS.to_owned(), millis.to_string()));
-        secrets.chain(hidden).chain(cpus).chain([(ALLOCATOR.0.to_owned(), ALLOCATOR.1.to_owned())])
+        let fixed = [ALLOCATOR, RELEASE].map(|(name, value)| (name.to_owned(), value.to_owned()));
+        secrets.chain(hidden).chain(cpus).chain(fixed)
     }
 }
 
@@ -58,7 +61,7 @@ pub(super) fn hidden() -> String {
 
 /// Replaces this guard's own variables with the program's secrets.
 pub(super) fn pass_on(command: &mut Command) {
-    command.env_remove(CPU_MILLIS).env_remove(super::control::CONTROL_ENV);
+    command.env_remove(CPU_MILLIS).env_remove(RELEASE.0).env_remove(super::control::CONTROL_ENV);
     for (name, value) in std::env::vars_os() {
         if let Some(plain) = name.to_str().and_then(|name| name.strip_prefix(SECRET_PREFIX)) {
             command.env_remove(&name).env(OsString::from(plain), value);

@@ -7,6 +7,7 @@
 //!   waiting.json   which process of an earlier attempt has delayed the start
 //!   guard.json     its isolation, and why stronger ones failed; written when the program starts
 //!   out-of-memory  exists if it was killed for exceeding its memory limit
+//!   guard-too-old  exists if an upgraded node has killed it because of its guard's release
 //!   exit.json.tmp  disk space for exit.json, reserved before the start
 //!   exit.json      how it ended and what it used, written durably by the guard before it releases the lock
 //!   stdout, stdout.<offset>, stderr, ...   captured output, head and tail
@@ -291,8 +292,6 @@ impl AttemptDir {
     /// deleted with the attempt's output.
     pub fn remove_launch_files(&self) {
         let _ = remove_tree(&self.launch_dir());
-        // Releases up to 0.5.0 wrote the merged JAR beside the output.
-        let _ = fs::remove_file(self.path.join("job.jar"));
         self.remove_temporary_files();
     }
 

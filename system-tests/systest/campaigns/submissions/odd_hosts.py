@@ -23,7 +23,7 @@ REPLICA, DISPATCHER, NODE = MACHINES[0].processes
 # Four of the nine processes are of the earlier release in a mixed cluster.
 EARLIER = ["replica-2", "dispatcher-2", "jobmaster-2", "jobmaster-3"]
 PLUGIN = "lib/metastore-flink-ha-*.jar"
-OLD_PLUGIN = "6ab235f"
+OLD_PLUGIN = "0df8c45"
 RUNS_PER_FAULT = 20
 MIN_FINISHED = 0.95
 FAILOVER_SECONDS = 60
@@ -90,7 +90,7 @@ class OddCluster:
             yield
 
     def old_plugin(self) -> AbstractContextManager[None]:
-        """Compiles the plugin of 0.4.0."""
+        """Compiles the plugin of 0.6.0, the newest one that a node rejects."""
         source, home = self.cluster.scratch / "old-plugin", self.cluster.scratch / "old-plugin/flink"
         shutil.copytree(self.homes[NODE] / "lib", home / "lib", copy_function=os.link)
         next(home.glob(PLUGIN)).unlink()

@@ -26,6 +26,7 @@ use crate::job::{kills, output_tail};
 use crate::node_error::NodeError;
 use crate::state::NodeState;
 use crate::supervisor::attempt::to_record;
+use crate::supervisor::old_guards;
 use crate::supervisor::work_dir::{Leftover, attempts_of, await_readable, kill_left};
 
 /// How long a failing read of an earlier attempt's records is repeated.
@@ -84,9 +85,39 @@ pub(crate) async fn report_owned(reporter: Reporter<'_>, work_dir: Option<&str>)
 /// Reports the attempts that exited under an earlier process without being reported, if their epoch is still current.
 async fn report(reporter: Reporter<'_>, leftovers: Vec<Leftover>) {
     for leftover in leftovers {
-        if let Some(exit) = &leftover.exit {
-            report_end(reporter, &leftover.job, &leftover.dir, &leftover.spec, exit).await;
+        if let Some(exit) = &leftover.exit
+            && report_end(reporter, &leftover.job, &leftover.dir, &leftover.spec, exit).await
+        {
+            continue;
         }
+        let has_exited_by_itself = leftover.exit.as_ref().is_some_and(|exit| exit.cause == Cause::Exited);
+        if !has_exited_by_itself && old_guards::has_note(&leftover.dir) {
+            release_old_attempt(reporter, leftover).await;
+        }
+    }
+}
+
+/// Releases the job of an attempt that was killed because its guard was too old, so that the job shows that cause.
+async fn release_old_attempt(reporter: Reporter<'_>, leftover: Leftover) {
+    let Leftover { job, dir, spec: Spec { epoch, .. }, .. } = leftover;
+    // A release lets the successor start at once (P5), and a node starts even beside a process that it could not kill.
+    if let Err(error) = blocking(move || kill_left(&dir)).await {
+        return tracing::error!(%job, epoch, %error, "failed to kill the processes of an earlier attempt");
+    }
+
+    let cause = old_guards::cause();
+    let scope = Scope::default().and_job(&job);
+    let release = |view: &View| release_job(view, Release::new(&job, epoch, &cause, now_ms()));
+    let mut backoff = Policy::UNAVAILABLE.start();
+    loop {
+        match commit(reporter.kv, &scope, release).await {
+            Ok(_) => return tracing::info!(%job, epoch, cause, "released the job"),
+            Err(Failure::Rejected(rejection)) => {
+                return tracing::info!(%job, epoch, %rejection, "release of an earlier attempt was rejected");
+            }
+            Err(error) => tracing::warn!(%job, %error, "failed to release the job; retrying"),
+        }
+        sleep(backoff.next_delay()).await;
     }
 }
 

@@ -66,6 +66,7 @@ use crate::state::kept::KeptAttempts;
 use crate::state::metrics::{NodeMetrics, OutageGauges};
 use crate::state::self_tests::SelfTests;
 use crate::state::witnesses::Witnesses;
+use crate::supervisor::migration;
 use crate::supervisor::pipes::GuardPipes;
 use crate::supervisor::work_dir::WorkDir;
 
@@ -116,6 +117,8 @@ impl Node {
         };
         let equips = async {
             leftovers.await?;
+            let path = work_dir.path().to_owned();
+            tokio::task::spawn_blocking(move || migration::convert_attempts(&path));
             equip(options, &*kv, &port, address, &work_dir, &shutdown).await
         };
         let equipped = tokio::select! {

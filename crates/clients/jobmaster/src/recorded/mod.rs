@@ -12,6 +12,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tempfile::TempDir;
 
+/// The previous release. It is the only one whose processes run beside this version.
+const PREVIOUS: &str = "16538ec";
+
 /// The content of `recording.json`.
 #[derive(Deserialize)]
 struct Index {
@@ -34,6 +37,10 @@ impl Recording {
         let all: Vec<_> = releases.map(Self::load).collect();
         assert!(!all.is_empty(), "testdata has no recording");
         all
+    }
+
+    fn previous() -> Self {
+        Self::load(Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata").join(PREVIOUS))
     }
 
     fn load(source: PathBuf) -> Self {
@@ -102,10 +109,6 @@ pub(crate) fn assert_keeps_fields(recorded: &[u8], parsed: &impl Serialize) {
 fn lost_field(recorded: &Value, written: &Value) -> Option<String> {
     match (recorded, written) {
         (Value::Object(fields), Value::Object(others)) => fields.iter().find_map(|(key, value)| {
-            // A job's endless delay is a hold, which `records::migrations` removes on purpose.
-            if key == "pause_ms" && value.as_u64() > Some(1 << 52) {
-                return None;
-            }
             let below = others.get(key).map_or(Some(String::new()), |other| lost_field(value, other))?;
             Some(format!("/{key}{below}"))
         }),

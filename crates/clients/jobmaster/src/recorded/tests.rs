@@ -1,5 +1,6 @@
 //! Tests compatibility with earlier releases, using the files and messages that were recorded from each release. This
-//! version must reattach to a release's running attempts, read their results, and parse its messages.
+//! version must open the work directory of every release, and read its results. It reattaches to the running attempts of the
+//! previous release and parses its messages, and it kills the attempts of older ones.
 
 use std::fs::{self, File};
 use std::process::{Child, Command};
@@ -11,6 +12,7 @@ use job_guard::logs;
 use job_guard::spec::{Cause, ExitRecord, Isolation, Spec};
 use job_guard::tree::{JOB_MARK, MARK};
 use records::fencing::Permit;
+use records::jobs::GUARD_RELEASE_VARIABLES;
 use rest_types::{PromiseRequest, Promised};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use serde::Serialize;
@@ -18,13 +20,13 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tls_kit::ApplicationCredential;
 
-use super::{Recording, assert_keeps_fields, lost_field};
+use super::{PREVIOUS, Recording, assert_keeps_fields, lost_field};
 use crate::engine::flink::application::graph::GraphReport;
 use crate::engine::flink::application::metrics;
 use crate::engine::flink::script;
 use crate::supervisor::handover::Handover;
-use crate::supervisor::shipping;
 use crate::supervisor::work_dir::WorkDir;
+use crate::supervisor::{migration, old_guards, shipping};
 
 const NODE: &str = "jobmaster-1";
 /// The names of the recorded jobs that were still running.
@@ -32,7 +34,8 @@ const RUNNING: [&str; 4] = ["leased", "kept", "jobmanager", "taskmanager"];
 /// Where the permit ends in a handover file.
 const PAGE: usize = 4096;
 
-/// A process with a guard's command line, control pipe and handover file. It is killed when dropped.
+/// A process with a guard's command line, environment, control pipe and handover file. It succeeds if its first order is to
+/// kill, and is killed when dropped.
 struct FakeGuard(Child);
 
 impl FakeGuard {
@@ -44,7 +47,16 @@ impl FakeGuard {
         fs::write(&handover, recording.read(&format!("handover/{name}"))).unwrap();
         let open = |path| File::options().read(true).write(true).open(path).unwrap();
         let mut command = Command::new("sh");
-        command.args(["-c", "read -r order"]).arg(dir.path()).stdin(open(&pipe)).stdout(open(&handover));
+        command
+            .args(["-c", &format!("read -r order && [ \"$order\" = '{}' ]", Order::Kill.line().trim_end())]);
+        command.arg(dir.path()).stdin(open(&pipe)).stdout(open(&handover));
+        for variable in GUARD_RELEASE_VARIABLES {
+            command.env_remove(variable);
+        }
+        // The guards of releases before 0.7.0 had none of these variables.
+        let environment =
+            fs::read_to_string(recording.source.join("environment").join(name)).unwrap_or_default();
+        command.envs(environment.lines().filter_map(|line| line.split_once('=')));
         let guard = Self(command.spawn().unwrap());
         assert!(dir.holder().is_some(), "the release's lock file names its guard");
         fs::write(dir.path().join("lock"), guard.0.id().to_string()).unwrap();
@@ -67,41 +79,73 @@ fn file_of(recording: &Recording, job: &str, name: &str) -> Vec<u8> {
 }
 
 #[test]
-fn a_node_reattaches_to_the_guards_of_each_release() {
-    for recording in Recording::all() {
-        let began = Instant::now();
-        let _guards = RUNNING.map(|name| FakeGuard::start(&recording, name));
+fn a_node_reattaches_to_the_guards_of_the_previous_release() {
+    let recording = Recording::previous();
+    let began = Instant::now();
+    let _guards = RUNNING.map(|name| FakeGuard::start(&recording, name));
+    let work_dir = WorkDir::take(recording.work_dir()).unwrap();
+    let survivors = work_dir.reattach(NODE);
+    for name in RUNNING {
+        let survivor = survivors.iter().find(|survivor| survivor.guard.job.as_str() == recording.job(name));
+        let survivor = survivor.unwrap_or_else(|| panic!("failed to reattach to the job {name}"));
+        let file = recording.read(&format!("handover/{name}"));
+        assert_keeps_fields(&file[..PAGE], &survivor.permit);
+        assert_keeps_fields(&file[PAGE..], &survivor.handover);
+        assert_keeps_fields(&file_of(&recording, name, "spec.json"), &survivor.spec);
+        assert_eq!(survivor.permit.is_none(), name == "kept");
+        assert!(
+            survivor.age <= began.elapsed() + Duration::from_secs(1),
+            "the age is not that of the recorded date"
+        );
+        assert_eq!(survivor.spec.env[MARK], survivor.guard.dir.mark());
+        assert!(survivor.spec.env[JOB_MARK].starts_with(recording.job(name)));
+        // A job's record preserves unknown fields, so a round trip cannot detect a renamed one. Check their values
+        // instead.
+        let job = &survivor.handover.job;
+        assert_eq!(
+            (job.is_application(), job.task_manager().is_some()),
+            (name == "jobmanager", name == "taskmanager")
+        );
+        assert_eq!(job.packages().count() == 0, name == "taskmanager");
+        assert!(job.attempts.last().is_some_and(|attempt| attempt.started_at_ms > 0));
+    }
+}
+
+#[test]
+fn a_node_kills_the_attempts_of_older_releases() {
+    for recording in Recording::all().iter().filter(|recording| !recording.source.ends_with(PREVIOUS)) {
+        let guards = RUNNING.map(|name| FakeGuard::start(recording, name));
         let work_dir = WorkDir::take(recording.work_dir()).unwrap();
+        assert!(work_dir.reattach(NODE).is_empty());
+
+        for (name, mut guard) in RUNNING.into_iter().zip(guards) {
+            let status = testkit::eventually(Duration::from_secs(60), "the guard gets an order", || {
+                guard.0.try_wait().unwrap().ok_or_else(|| "it is running".to_owned())
+            });
+            assert!(status.success(), "the guard of {name} got another order than to kill");
+            assert!(old_guards::has_note(&recording.attempt(name)), "{name}");
+        }
+        work_dir.kill_all_but(&[]).unwrap();
+        let exited = recording.attempt("exited");
+        assert_eq!(exited.read_exit().unwrap().unwrap().code, Some(3));
+        assert!(!old_guards::has_note(&exited));
+    }
+}
+
+#[test]
+fn the_work_directory_of_each_release_keeps_its_identity_and_its_attempts() {
+    for recording in Recording::all() {
+        let work_dir = WorkDir::take(recording.work_dir()).unwrap();
+        migration::convert_attempts(work_dir.path());
+
         assert_eq!(work_dir.id.as_bytes(), recording.read("work/id"));
         assert_eq!(
             format!("{}\n", work_dir.predecessors.join("\n")).as_bytes(),
             recording.read("work/boots")
         );
-        let survivors = work_dir.reattach(NODE);
-        for name in RUNNING {
-            let survivor =
-                survivors.iter().find(|survivor| survivor.guard.job.as_str() == recording.job(name));
-            let survivor = survivor.unwrap_or_else(|| panic!("failed to reattach to the job {name}"));
-            let file = recording.read(&format!("handover/{name}"));
-            assert_keeps_fields(&file[..PAGE], &survivor.permit);
-            assert_keeps_fields(&file[PAGE..], &survivor.handover);
-            assert_keeps_fields(&file_of(&recording, name, "spec.json"), &survivor.spec);
-            assert_eq!(survivor.permit.is_none(), name == "kept");
-            assert!(
-                survivor.age <= began.elapsed() + Duration::from_secs(1),
-                "the age is not that of the recorded date"
-            );
-            assert_eq!(survivor.spec.env[MARK], survivor.guard.dir.mark());
-            assert!(survivor.spec.env[JOB_MARK].starts_with(recording.job(name)));
-            // A job's record preserves unknown fields, so a round trip cannot detect a renamed one. Check their values
-            // instead.
-            let job = &survivor.handover.job;
-            assert_eq!(
-                (job.is_application(), job.task_manager().is_some()),
-                (name == "jobmanager", name == "taskmanager")
-            );
-            assert_eq!(job.packages().count() == 0, name == "taskmanager");
-            assert!(job.attempts.last().is_some_and(|attempt| attempt.started_at_ms > 0));
+        for name in RUNNING.into_iter().chain(["exited", "cancelled"]) {
+            let spec = recording.attempt(name).read_spec().unwrap();
+            assert_keeps_fields(&file_of(&recording, name, "spec.json"), &spec);
         }
     }
 }
@@ -146,19 +190,12 @@ fn the_job_output_of_each_release_is_read_and_deleted() {
 }
 
 #[test]
-fn the_flink_plugins_reports_of_each_release_are_found() {
-    for recording in Recording::all() {
-        assert_eq!(script::status(&recording.attempt("jobmanager")), Some(script::Status::Finished));
-        assert!(metrics::read(&recording.attempt("taskmanager")).unwrap().is_some());
-    }
-}
-
-#[test]
-fn the_previous_release_is_recorded_with_its_report_of_the_graph() {
-    let previous = Recording::all().into_iter().find(|recording| recording.source.ends_with("0df8c45"));
-    let previous = previous.expect("testdata has a recording of 0.6.0");
+fn the_flink_plugins_reports_of_the_previous_release_are_found() {
+    let recording = Recording::previous();
+    assert_eq!(script::status(&recording.attempt("jobmanager")), Some(script::Status::Finished));
+    assert!(metrics::read(&recording.attempt("taskmanager")).unwrap().is_some());
     // A missing or unreadable report would give a warning.
-    assert_eq!(GraphReport::read(&previous.attempt("jobmanager")).verdict(None, true), Ok(Vec::new()));
+    assert_eq!(GraphReport::read(&recording.attempt("jobmanager")).verdict(None, true), Ok(Vec::new()));
 }
 
 /// A guard ignores a command that it does not know, so a changed encoding would fail silently.
@@ -182,15 +219,14 @@ fn the_messages_between_nodes_and_dispatchers_keep_their_fields() {
         let parsed: T = serde_json::from_slice(&recorded).unwrap_or_else(|error| panic!("{name}: {error}"));
         assert_keeps_fields(&recorded, &parsed);
     }
-    for recording in Recording::all() {
-        check::<PromiseRequest>(&recording, "promises-request");
-        check::<Promised>(&recording, "promises-response");
-        check::<JobSamples>(&recording, "samples-response");
-        check::<StateListing>(&recording, "state-list-response");
-        check::<StateDeletion>(&recording, "state-delete-request");
-        check::<StateFailures>(&recording, "state-delete-response");
-        check::<Verified>(&recording, "verify-response");
-    }
+    let recording = Recording::previous();
+    check::<PromiseRequest>(&recording, "promises-request");
+    check::<Promised>(&recording, "promises-response");
+    check::<JobSamples>(&recording, "samples-response");
+    check::<StateListing>(&recording, "state-list-response");
+    check::<StateDeletion>(&recording, "state-delete-request");
+    check::<StateFailures>(&recording, "state-delete-response");
+    check::<Verified>(&recording, "verify-response");
 }
 
 /// The recordings contain only the strongest isolation mode, so the other names are checked here.
@@ -203,15 +239,13 @@ fn the_weaker_isolations_keep_their_names() {
 }
 
 #[test]
-fn the_handover_file_of_each_release_has_the_credential_for_the_jobmanager() {
-    for recording in Recording::all() {
-        let handover: Handover =
-            serde_json::from_slice(&recording.read("handover/jobmanager")[PAGE..]).unwrap();
-        let name = handover.job.application_credential().unwrap();
-        let credential = ApplicationCredential::from_bytes(&handover.secrets[&name]);
-        assert!(credential.token().starts_with(&format!("flink.{}.", recording.job("jobmanager"))));
-        assert!(credential.issue("node", None).is_ok());
-    }
+fn the_handover_file_of_the_previous_release_has_the_credential_for_the_jobmanager() {
+    let recording = Recording::previous();
+    let handover: Handover = serde_json::from_slice(&recording.read("handover/jobmanager")[PAGE..]).unwrap();
+    let name = handover.job.application_credential().unwrap();
+    let credential = ApplicationCredential::from_bytes(&handover.secrets[&name]);
+    assert!(credential.token().starts_with(&format!("flink.{}.", recording.job("jobmanager"))));
+    assert!(credential.issue("node", None).is_ok());
 }
 
 /// Checks that the tests above can fail. Renaming a field in the recording has the same effect as renaming it in the
@@ -234,15 +268,14 @@ fn the_comparison_detects_each_renamed_field() {
             assert!(!is_accepted(&renamed), "{pointer}/{key}");
         }
     }
-    for recording in Recording::all() {
-        let file = recording.read("handover/leased");
-        check::<Handover>(&file[PAGE..], "");
-        for pointer in ["", "/grants/0", "/grants/0/fence", "/grants/0/fence/witnesses/0"] {
-            check::<Permit>(&file[..PAGE], pointer);
-        }
-        for pointer in ["", "/limits"] {
-            check::<Spec>(&file_of(&recording, "leased", "spec.json"), pointer);
-        }
-        check::<ExitRecord>(&file_of(&recording, "not-started", "exit.json"), "");
+    let recording = Recording::previous();
+    let file = recording.read("handover/leased");
+    check::<Handover>(&file[PAGE..], "");
+    for pointer in ["", "/grants/0", "/grants/0/fence", "/grants/0/fence/witnesses/0"] {
+        check::<Permit>(&file[..PAGE], pointer);
     }
+    for pointer in ["", "/limits"] {
+        check::<Spec>(&file_of(&recording, "leased", "spec.json"), pointer);
+    }
+    check::<ExitRecord>(&file_of(&recording, "not-started", "exit.json"), "");
 }

@@ -202,11 +202,6 @@ impl Attempt {
         match self.dir.read_end() {
             Ok(Some((exit, usage))) => {
                 self.usage = to_record(usage);
-                if matches!(self.guard, Guard::Reattached(_)) {
-                    // The guard of an earlier release deletes less.
-                    let dir = self.dir.clone();
-                    blocking(move || dir.remove_launch_files()).await;
-                }
                 return Some(exit);
             }
             Ok(None) => tracing::warn!(attempt = %self.dir.path().display(), "the job guard was killed"),

@@ -7,7 +7,7 @@
 //!
 //! The file ends with the guard, so it can hold secrets, and nothing of it is left after a reboot. Guards are older than
 //! their node after an upgrade: a change of either part needs a new [`PROTOCOL`]. The order to kill never changes.
-//! `testdata/` has the bytes of each release, to which this version must be able to reattach.
+//! `testdata/` has the bytes of each release. This version reattaches to the guards of the previous one, and kills older ones.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _};
@@ -22,11 +22,14 @@ use job_guard::spec::{AttemptDir, Spec};
 use records::JobId;
 use records::fencing::Permit;
 use records::record::Job;
+use records::version::OLDEST_SUPPORTED;
 use rustix::fs::{CWD, FileType, MemfdFlags, Mode, OFlags, memfd_create, mknodat, open};
 use rustix::io::Errno;
 use rustix::param::clock_ticks_per_second;
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use serde::{Deserialize, Serialize};
+
+use super::old_guards;
 
 /// The version of the control pipe's commands and of the handover file.
 const PROTOCOL: u32 = 1;
@@ -202,6 +205,13 @@ impl LiveGuard {
 
     /// Opens the guard for the node named `node`. After an error, the guard has been ordered to kill its attempt.
     pub(crate) fn open(self, node: &str) -> Option<Survivor> {
+        if self.dir.running_guard().is_some_and(old_guards::is_too_old) {
+            tracing::warn!(job = %self.job, "a release before {OLDEST_SUPPORTED} has started this attempt; killing it");
+            old_guards::note(&self.dir);
+            self.kill();
+            return None;
+        }
+
         let open = || {
             let pipe = self.control.connect()?;
             let pid = self.dir.running_guard().ok_or_else(|| io::Error::other("it has not started"))?;

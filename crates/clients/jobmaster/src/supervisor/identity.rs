@@ -19,10 +19,9 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-use job_guard::tree::MARK;
 use serde::{Deserialize, Serialize};
 
-use super::handover::named_guards;
+use super::migration;
 
 const ORIGIN: &str = "origin";
 const ID: &str = "id";
@@ -125,7 +124,7 @@ impl Inheritance {
                     (Some(recorded), difference)
                 }
                 Some(Err(error)) => (None, Some(format!("its file {ORIGIN} is damaged: {error}"))),
-                None => (None, foreign_attempt(path)),
+                None => (None, migration::copy_without_origin(path)),
             };
         let has_rebooted =
             recorded.as_ref().is_some_and(|recorded| recorded.kernel_boot != origin.kernel_boot);
@@ -167,14 +166,6 @@ impl Inheritance {
         }
         Ok(id)
     }
-}
-
-/// Recognizes a copy of a directory of version 0.2.0, which records no origin, by the paths of its running attempts.
-fn foreign_attempt(path: &Path) -> Option<String> {
-    named_guards(path).find_map(|guard| {
-        let mark = guard.dir.read_spec().ok()?.env.remove(MARK)?;
-        (mark != guard.dir.mark()).then(|| format!("its attempt of job {} was started in {mark}", guard.job))
-    })
 }
 
 fn read_optional(path: &Path) -> io::Result<Option<String>> {

@@ -3,6 +3,8 @@
 pub(crate) mod attempt;
 pub(crate) mod handover;
 pub(crate) mod identity;
+pub(crate) mod migration;
+pub(crate) mod old_guards;
 pub(crate) mod orphans;
 pub(crate) mod pipes;
 pub(crate) mod shipping;

@@ -53,7 +53,7 @@ pub(crate) fn remove(attempt: &AttemptDir) -> io::Result<()> {
     fs::remove_file(pointer)
 }
 
-/// Deletes the directories whose output has no other link: an earlier release or an operator has deleted their attempts.
+/// Deletes the directories whose output has no other link: their attempts were deleted without them, as by an operator.
 pub(crate) fn remove_orphans(jobs_dir: &Path) {
     for dir in fs::read_dir(jobs_dir.with_file_name(LOGS)).into_iter().flatten().flatten() {
         let files = fs::read_dir(dir.path()).into_iter().flatten().flatten();

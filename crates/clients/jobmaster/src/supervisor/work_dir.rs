@@ -2,7 +2,7 @@
 //! and reads how its attempts ended.
 //!
 //! 1. Lock the work directory, so that only one process uses it.
-//! 2. Open the guards that are still running, and order those that cannot be opened to kill their attempts. The node
+//! 2. Open the guards that are still running. Order those that are too old or cannot be opened to kill their attempts. The node
 //!    renews the deadlines of the opened ones during the next steps, which a stuck process can delay.
 //! 3. Lock every other attempt that has a guard or a control pipe. Its guard exits within moments; one that does not is killed.
 //! 4. Kill every process that has the marker of such an attempt in its environment.

@@ -18,6 +18,7 @@ mod keep;
 mod launch;
 mod leftovers;
 mod maintenance;
+mod old_guards;
 mod outages;
 mod output;
 mod packages;

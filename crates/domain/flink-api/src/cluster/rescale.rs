@@ -143,7 +143,7 @@ mod tests {
     fn a_mixed_chain_or_a_job_without_a_scalable_vertex_needs_an_upgrade() {
         let mixed = format!("map {FOLLOWS_RUN}<br/>+- sink {OWN}");
         assert_eq!(is_scalable(&job(&[FOLLOWS_RUN, OWN])), Some(true));
-        for descriptions in [&[FOLLOWS_RUN, &mixed][..], &[OWN], &["from an earlier plugin"]] {
+        for descriptions in [&[FOLLOWS_RUN, &mixed][..], &[OWN], &["without a mark"]] {
             assert_eq!(is_scalable(&job(descriptions)), Some(false), "{descriptions:?}");
         }
         assert_eq!(is_scalable(&job(&[])), None);

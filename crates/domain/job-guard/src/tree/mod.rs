@@ -56,6 +56,13 @@ pub fn guarded_below(jobs: &Path) -> Vec<AttemptDir> {
     attempts
 }
 
+/// Returns the environment that a process was started with, separated by NUL. `None` if the process has exited or is stuck.
+pub fn environment(pid: Pid) -> Option<String> {
+    let read = |pid: Pid| fs::read(format!("/proc/{}/environ", pid.as_raw_nonzero())).unwrap_or_default();
+    let bytes = read_each(&[pid], "environ", read).remove(0)?;
+    (!bytes.is_empty()).then(|| String::from_utf8_lossy(&bytes).into_owned())
+}
+
 /// Returns the attempt whose guard is an ancestor of `pid`. The outermost counts, which a job cannot imitate.
 fn enclosing_attempt(pid: Pid) -> Option<AttemptDir> {
     let ancestors = Vec::from_iter(std::iter::successors(parent(pid), |pid| parent(*pid)).take(MAX_DEPTH));

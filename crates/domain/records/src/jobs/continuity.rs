@@ -4,7 +4,6 @@
 use crate::record::{Exit, ExitClass, Job, JobState, SnapshotAction, Snapshots, StateSnapshot, Tracking};
 
 /// In place of a savepoint's path, it makes Flink's plugin take the newest state from its index in the state directory.
-/// An earlier plugin finds no such file, so the job never starts empty.
 pub const NEWEST_STATE: &str = "/metastore/newest-state";
 
 /// A way in which a job is restarted.
@@ -61,22 +60,12 @@ pub(super) fn newest<'a>(snapshots: &'a Snapshots, tracking: &Tracking) -> Optio
     {
         let takes_no_checkpoints = snapshots.interval_ms == Some(0);
         let can_restore_checkpoint = checkpoint.is_some_and(|checkpoint| checkpoint.path.is_some());
-        let replaces_checkpoint = !can_restore_checkpoint && is_since_last_start(savepoint, tracking);
+        let replaces_checkpoint = !can_restore_checkpoint && tracking.has_no_start_after(savepoint);
         if snapshots.stopped || takes_no_checkpoints || replaces_checkpoint {
             return Some(Newest::Savepoint(savepoint));
         }
     }
     checkpoint.map(Newest::Checkpoint)
-}
-
-/// True if Flink has not restarted the job since it took the savepoint.
-fn is_since_last_start(savepoint: &StateSnapshot, tracking: &Tracking) -> bool {
-    let Some(started_at_ms) = tracking.started_at_ms else { return true };
-    match &tracking.start {
-        Some(start) if start.at_ms == started_at_ms => start.after_id < savepoint.id,
-        // A node of an earlier release has recorded only the time of the start.
-        _ => started_at_ms <= savepoint.completed_at,
-    }
 }
 
 /// Returns the state that a job continues from after a restart of this kind.

@@ -149,8 +149,7 @@ impl Job {
     pub(crate) fn note_newest_state(&mut self, state: &NewestState) {
         let (mut snapshots, mut tracking) = (self.snapshots.clone(), self.tracking.clone());
         let known = snapshots.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.id);
-        // A lower id means that a JobManager with an earlier plugin has run the job since.
-        if tracking.rejection.is_some() || snapshots.stopped || state.id < known {
+        if tracking.rejection.is_some() || snapshots.stopped {
             return;
         }
         let now_ms = self.ended_at_ms.unwrap_or_default();
@@ -207,9 +206,9 @@ impl Tracked<'_> {
     }
 
     fn note_settings(&mut self, settings: &Checkpointing) {
-        // A job that an earlier release has accepted keeps running.
-        if settings.has_changelog && self.job.state_policy.is_stateful && self.snapshots.interval_ms.is_none()
-        {
+        // A job's settings never change, so they are checked once.
+        let is_first_report = self.snapshots.interval_ms.is_none();
+        if is_first_report && settings.has_changelog && self.job.state_policy.is_stateful {
             self.tracking.rejection = Some(format!("is rejected: {NO_CHANGELOG}"));
         }
         self.snapshots.interval_ms = Some(settings.interval_ms);

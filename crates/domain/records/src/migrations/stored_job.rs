@@ -37,7 +37,6 @@ impl<'de> Deserialize<'de> for Job {
             job.pause_ms = real_pause.filter(|pause_ms| *pause_ms != LATER_HOLD_MS);
         }
         job.log_discarded_attempts();
-        job.complete_task_start();
         Ok(job)
     }
 }

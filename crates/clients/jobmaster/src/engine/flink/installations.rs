@@ -1,8 +1,11 @@
 //! Finds the Flink installations on which a node runs applications.
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
+use flink_api::jar::{Archive, class_file};
 use records::applications::{fixed_port, jvm_port};
 use server_runtime::ConfigError;
 
@@ -12,8 +15,10 @@ use crate::config::NodeConfig;
 
 const STATE_KEY: &str = "engine.flink.state-dir";
 const PLUGIN: &str = "metastore-flink-ha-";
-/// A class that the plugin has had since 0.6.0. No application starts without it, so the previous release must have it too.
-const NEWEST_CLASS: &str = "metastore.flink.Endpoints";
+/// A class of the plugin, and a method that it has had since 0.7.0. A plugin that `install.sh` compiles has no version, so this
+/// method stands for it. No application starts without it, so the previous release must have it too.
+const NEWEST_METHOD: (&str, &str) = ("metastore.flink.PythonScript", "createStartFile");
+const MAX_CLASS_BYTES: u64 = 1 << 20;
 
 /// The validated settings of a node that runs Flink applications.
 #[derive(Debug)]
@@ -106,12 +111,18 @@ pub(crate) fn old_plugin(home: &Path) -> Option<String> {
 }
 
 fn has_current_plugin(home: &Path) -> bool {
-    let entry = format!("{}.class", NEWEST_CLASS.replace('.', "/"));
     let files = home.join("lib").read_dir().into_iter().flatten().flatten();
     let mut plugins = files.filter(|file| file.file_name().to_string_lossy().starts_with(PLUGIN));
-    // The directory of a JAR has the names of its files uncompressed.
-    let has_class = |jar: Vec<u8>| jar.windows(entry.len()).any(|name| name == entry.as_bytes());
-    plugins.any(|file| std::fs::read(file.path()).is_ok_and(has_class))
+    plugins.any(|file| has_newest_method(&file.path()).unwrap_or(false))
+}
+
+fn has_newest_method(plugin: &Path) -> io::Result<bool> {
+    let (class, method) = NEWEST_METHOD;
+    let mut archive = Archive::open(File::open(plugin)?)?;
+    let mut bytes = Vec::new();
+    archive.read(&class_file(class))?.take(MAX_CLASS_BYTES).read_to_end(&mut bytes)?;
+    // A class file has the names of its methods as text.
+    Ok(bytes.windows(method.len()).any(|name| name == method.as_bytes()))
 }
 
 /// A missing directory is an error, because it may be a mount that has failed.
@@ -157,5 +168,26 @@ mod tests {
         assert!(line_of(home.path()).unwrap_err().contains("install.sh"));
         add("flink-dist-2.3.0.jar");
         assert_eq!(line_of(home.path()).unwrap(), "2.3");
+    }
+
+    #[test]
+    fn a_plugin_without_the_newest_method_is_old() {
+        let home = tempfile::tempdir().unwrap();
+        let plugin = home.path().join("lib/metastore-flink-ha-2.3.jar");
+        let class = home.path().join(class_file(NEWEST_METHOD.0));
+        std::fs::create_dir(plugin.parent().unwrap()).unwrap();
+        std::fs::create_dir_all(class.parent().unwrap()).unwrap();
+
+        // The source stands in for its class, so that this test fails if the method is renamed.
+        let sources =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../integrations/flink-ha/core/src/main/java");
+        let source =
+            std::fs::read_to_string(sources.join(class_file(NEWEST_METHOD.0)).with_extension("java"))
+                .unwrap();
+        for (content, is_old) in [("createFile", true), (source.as_str(), false)] {
+            std::fs::write(&class, content).unwrap();
+            flink_api::jar::write_resources(home.path(), std::slice::from_ref(&class), &plugin).unwrap();
+            assert_eq!(old_plugin(home.path()).is_some(), is_old);
+        }
     }
 }

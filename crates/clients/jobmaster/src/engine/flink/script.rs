@@ -17,7 +17,7 @@ pub(crate) const FIRST_OF_SEVERAL: &str = " (step 1)";
 pub(super) const STATUS: ReportFile = ReportFile { key: "script.status-file", name: "script-status" };
 pub(super) const FAILURE: ReportFile = ReportFile { key: "script.failure-file", name: "script-failure" };
 
-/// How far the script of an application has run. A plugin of an earlier release reports nothing.
+/// How far the script of an application has run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Status {
     /// It has steps left, which the next JobManager runs if this one does not.
@@ -69,7 +69,7 @@ pub(crate) fn incomplete() -> Exit {
     )
 }
 
-/// Fails if the plugin in `home` is old, and so may pass a reference to a secret, or a due time, to Flink as text.
+/// Fails if the plugin in `home` is too old to be trusted with a script's references to secrets and due times.
 pub(super) fn check_plugin(job: &Job, home: &Path) -> Result<(), Exit> {
     if !is_sql(job) || !job.spec.configuration.keys().any(|key| key.starts_with(Script::SETTINGS_PREFIX)) {
         return Ok(());

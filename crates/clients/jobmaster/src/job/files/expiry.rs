@@ -1,5 +1,4 @@
-//! Deletes the output of jobs whose records have expired, and the temporary files that a killed guard or an earlier
-//! release has left.
+//! Deletes the output of jobs whose records have expired, and the temporary files that a killed guard has left.
 //!
 //! A record can also vanish early, by mistake or to stay within the store's quota. So a job's files stay at least for
 //! `job.retention` after its end, unless the disk runs low.
@@ -174,10 +173,6 @@ mod tests {
         launch_dirs.iter().for_each(|dir| std::fs::create_dir(dir).unwrap());
         let count = || std::fs::read_dir(dir.path()).unwrap().count();
 
-        // Releases up to 0.5.0 have left this beside the output.
-        let merged_jar = dir.path().join(jobs[1].as_str()).join("1/job.jar");
-        std::fs::write(&merged_jar, "").unwrap();
-
         // The last job has no record either, but has ended only now.
         let retention = Duration::from_secs(3600);
         for job in &jobs[..299] {
@@ -195,7 +190,6 @@ mod tests {
             assert_eq!(pruner.pass.is_none(), is_last);
         }
         assert_eq!(count(), 103);
-        assert!(!merged_jar.exists());
         assert_eq!(launch_dirs.map(|dir| dir.exists()), [false, true], "only a running job keeps them");
         assert_eq!(std::fs::read_dir(work.path().join("logs")).unwrap().count(), 102);
         assert!(jobs[..=100].iter().chain(jobs.last()).all(|job| dir.path().join(job.as_str()).exists()));

@@ -381,6 +381,16 @@ pub(crate) fn snapshot_files(root: &Path) -> FileSnapshot {
     found
 }
 
+/// Adds a plugin for Flink 2.3 to an installation. It has only the text by which a node recognizes a supported plugin.
+pub(crate) fn install_fake_plugin(home: &Path) {
+    let classes = tempfile::tempdir().unwrap();
+    let class = classes.path().join("metastore/flink/PythonScript.class");
+    std::fs::create_dir_all(class.parent().unwrap()).unwrap();
+    std::fs::write(&class, "createStartFile").unwrap();
+    let plugin = home.join("lib/metastore-flink-ha-2.3.jar");
+    flink_api::jar::write_resources(classes.path(), &[class], &plugin).unwrap();
+}
+
 /// Waits until the job guard of a started attempt has exited. A guard holds the attempt's lock for as long as it lives.
 pub(crate) async fn until_guard_is_gone(dir: &AttemptDir) {
     testkit::eventually_true(TIMEOUT, "the guard exits", || dir.lock().is_ok()).await;

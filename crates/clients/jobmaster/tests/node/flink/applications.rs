@@ -9,6 +9,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::sync::Arc;
 use std::time::Duration;
 
+use jobmaster::NodeOptions;
 use records::deployments::Status;
 use records::keys::PinKey;
 use records::record::{JobState, Mode, RestartStrategy, TaskManager};
@@ -18,6 +19,7 @@ use serde_json::json;
 use super::deployment::{Orders, until_is};
 use super::fake::processes::Processes;
 use crate::common::{Cluster, NO_QUERY, create_package};
+use crate::old_guards::{MISSING_IN_0_6_0, start_guards_without};
 
 /// Starts a node with 8 slots and a fake Flink installation. The deployment is not applied yet.
 pub(crate) async fn start() -> (Orders, Arc<Processes>) {
@@ -26,6 +28,13 @@ pub(crate) async fn start() -> (Orders, Arc<Processes>) {
 
 /// Like [`start`], but the node kills a process that does not start or respond within `limit`.
 async fn start_with_watchdog(limit: Duration) -> (Orders, Arc<Processes>) {
+    start_with_options(limit, |_| {}).await
+}
+
+async fn start_with_options(
+    limit: Duration,
+    configure: impl FnOnce(&mut NodeOptions),
+) -> (Orders, Arc<Processes>) {
     let cluster = Cluster::without_placement().await;
     let (home, state) = (cluster.dir.path().join("flink"), cluster.dir.path().join("state"));
     fs::create_dir(&state).unwrap();
@@ -39,6 +48,7 @@ async fn start_with_watchdog(limit: Duration) -> (Orders, Arc<Processes>) {
         options.config.flink_direct_start = false;
         options.config.flink_unresponsive_after = limit;
         options.config.flink_start_timeout = limit;
+        configure(options);
     });
     let mut orders = orders.await;
     let settings = [
@@ -145,6 +155,32 @@ async fn a_job_manager_that_dies_is_replaced_and_recovers_the_same_job() {
         .await;
     assert_eq!(record.last_failure.as_ref().unwrap().code, Some(137), "expected the exit code of SIGKILL");
     // A completed savepoint proves that the job runs under the new JobManager.
+    orders.request_savepoint(&job).await;
+    orders.until_savepoint(&job).await;
+    assert_eq!(orders.until_running().await, job);
+    orders.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_upgraded_node_replaces_the_processes_of_an_unsupported_release_and_flink_recovers_the_job() {
+    let with_old_guards = |options: &mut NodeOptions| start_guards_without(options, MISSING_IN_0_6_0);
+    let (mut orders, _processes) = start_with_options(Duration::from_secs(180), with_old_guards).await;
+    let job = orders.apply("v1").await;
+    let members = [job.clone(), TaskManager::job_id(&job, 1), TaskManager::job_id(&job, 2)];
+    for member in &members {
+        orders.cluster.until_running(member).await;
+    }
+    orders.until_job(&job, "a checkpoint", |job| job.snapshots.checkpoint.is_some()).await;
+
+    orders.upgrade_node().await;
+
+    for member in &members {
+        assert!(orders.node.first_attempt(member).has_ended());
+        orders
+            .until_job(member, "the next attempt", |job| job.attempt > 1 && job.state == JobState::Running)
+            .await;
+    }
+    // The owner would reject the savepoint of a job that had restarted from older state.
     orders.request_savepoint(&job).await;
     orders.until_savepoint(&job).await;
     assert_eq!(orders.until_running().await, job);

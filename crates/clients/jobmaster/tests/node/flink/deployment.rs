@@ -140,6 +140,15 @@ impl Orders {
         self.cluster.node_with(options).await
     }
 
+    /// Restarts the node in place, with job guards of this version.
+    pub(crate) async fn upgrade_node(&mut self) {
+        self.node.shutdown.begin_restart();
+        self.node.stop().await;
+        self.options.guard = self.cluster.options("a").guard;
+        self.options.config.listen_node = Some(testkit::own_port());
+        self.node = self.cluster.node_with(self.options.clone()).await;
+    }
+
     /// Requests a change of the deployment, without waiting for its effect.
     pub(crate) async fn request(&self, change: Change) {
         self.request_with_start(change, None).await;

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::ROOT_AND_UNPRIVILEGED;
 use super::host::{Host, NodeUser, allows_namespaces, landlock_abi, runs_in_child_as};
-use crate::common::{TestNode, spec};
+use crate::common::{TestNode, install_fake_plugin, spec};
 use crate::launch::configured;
 
 /// The ids of Flink jobs, which name the directories of their checkpoints.
@@ -34,8 +34,7 @@ fn with_flink(host: &Host) -> NodeOptions {
     for name in ["conf/config.yaml", "lib/flink-dist-2.3.0.jar"] {
         host.write(&format!("flink/{name}"), "", 0o644);
     }
-    // The node recognizes the current plugin by this name.
-    host.write("flink/lib/metastore-flink-ha-2.3.jar", "metastore/flink/Endpoints.class", 0o644);
+    install_fake_plugin(&host.top.join("flink"));
     host.write("keys/tls.key", "sesame", 0o644);
     fs::create_dir(host.path("volume")).unwrap();
     symlink("volume", host.path("state")).unwrap();

@@ -67,7 +67,7 @@ pub struct Tracking {
     /// When Flink last started the job's tasks, by the JobManager's clock. While the job has a checkpoint to continue
     /// from, it is updated only with the next snapshot.
     pub(crate) started_at_ms: Option<u64>,
-    /// The place of that start among the job's snapshots. Earlier releases preserve it, and do not update it.
+    /// The place of that start among the job's snapshots.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) start: Option<TaskStart>,
     /// Why the job must not go on. Its owner cancels it, and records none of its later snapshots.

@@ -8,11 +8,13 @@
 //! The commands know the processes of the cluster directory, the store's members, and the nodes of the last 24 hours.
 //! The hosts may run the previous release. A change of the replicas updates `cluster.initial`, from which a restore takes
 //! the members. It also restarts each process that could lose all replicas that it knows while the store has a quorum.
+//! An upgrade does not begin while a job runs that an unsupported release has started (`old_jobs`).
 
 mod configure;
 mod hosts;
 mod intent;
 mod observe;
+mod old_jobs;
 mod plan;
 mod request;
 mod run;

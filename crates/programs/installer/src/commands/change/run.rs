@@ -16,7 +16,7 @@ use super::intent::{Intent, IntentFile};
 use super::observe::Cluster;
 use super::plan::{Action, Planner, Step};
 use super::request::Request;
-use super::{Options, store};
+use super::{Options, old_jobs, store};
 use crate::{
     installation::{survey::Survey, variable},
     setup::{Kind, Placement, Process, Validity},
@@ -52,7 +52,9 @@ pub(crate) async fn run(
         unfinished => run.begin(unfinished.ok().flatten(), &file).await?,
     }
     if options.dry_run {
-        return run.print_plan();
+        let code = run.print_plan()?;
+        run.check_old_jobs().await?;
+        return Ok(code);
     }
     // The steps that change a config afterwards change its saved copy too.
     run.site.save_edited_configs(&run.survey)?;
@@ -112,6 +114,7 @@ impl Run<'_> {
         if self.options.dry_run {
             return Ok(());
         }
+        self.check_old_jobs().await?;
         for name in drains {
             store::undrain(&self.globals, name).await?;
         }
@@ -208,7 +211,19 @@ impl Run<'_> {
         if self.cluster.id != intent.cluster_id {
             return Err(unfinished(" on another cluster"));
         }
+        // The previous release's metactl may have begun the command.
+        if !self.options.dry_run {
+            self.check_old_jobs().await?;
+        }
         Ok(())
+    }
+
+    /// Fails an upgrade while a job runs that an upgraded node would kill.
+    async fn check_old_jobs(&self) -> Result<(), Failure> {
+        if self.intent.release.is_none() {
+            return Ok(());
+        }
+        old_jobs::check(&self.globals, &self.site, &self.intent, &self.survey).await
     }
 
     fn planner(&self) -> Planner<'_> {

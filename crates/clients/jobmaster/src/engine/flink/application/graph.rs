@@ -94,7 +94,7 @@ impl GraphReport {
     /// Reads the disk.
     pub(crate) fn read(dir: &AttemptDir) -> Self {
         let report = REPORT.read(dir).and_then(|text| serde_json::from_str(&text).ok());
-        let reason = "Flink's plugin has reported nothing; run its install.sh again after an upgrade";
+        let reason = "Flink's plugin has reported nothing; see the JobManager's log";
         report.unwrap_or_else(|| Self { unplanned: Some(reason.to_owned()), ..Self::default() })
     }
 

@@ -1,6 +1,6 @@
 //! Runs an application's main() through the plugin's `Program`, and reads what that reports of its end.
 
-use job_guard::spec::{AttemptDir, Spec};
+use job_guard::spec::AttemptDir;
 use records::record::{Exit, ExitClass, Job, JobState};
 
 use crate::engine::failure;
@@ -16,7 +16,7 @@ pub(in crate::engine::flink) const REPORT: ReportFile =
 /// Flink adds PyFlink's JAR to the class path if the entry class is in this package.
 const FLINKS_PYTHON_PACKAGE: &str = "org.apache.flink.client.python.";
 
-/// How far main() has come in the current JobManager. A plugin of an earlier release reports nothing.
+/// How far main() has come in the current JobManager.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum MainReport {
     /// It runs, or has yet to start.
@@ -52,20 +52,13 @@ pub(crate) enum KnownJob {
 }
 
 /// Returns the job's entry class if [`WRAPPER_CLASS`] calls it. A SQL script has reports and several jobs of its own.
-pub(super) fn wrapped_class(job: &Job) -> Option<&str> {
+pub(crate) fn wrapped_class(job: &Job) -> Option<&str> {
     let class = job.spec.entry_class.as_deref()?;
     // After such a first argument, Flink replaces every entry class by its Python driver.
     let is_python_option = |argument: &String| argument.starts_with("-py") || argument.starts_with("--py");
     let needs_own_class =
         class.starts_with(FLINKS_PYTHON_PACKAGE) || job.spec.args.first().is_some_and(is_python_option);
     (!needs_own_class && !script::is_sql(job)).then_some(class)
-}
-
-/// True if the JobManager with this spec writes a report before it calls main().
-pub(crate) fn is_expected(spec: &Spec) -> bool {
-    // After a direct start, the flag is one word of the command that `ps` shows.
-    let flag = format!("--job-classname={WRAPPER_CLASS}");
-    spec.args.iter().flat_map(|argument| argument.split(' ')).any(|word| word == flag)
 }
 
 /// Returns the settings of the plugin's `Program`, which an empty class turns off.

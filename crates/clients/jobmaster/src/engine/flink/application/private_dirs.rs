@@ -59,8 +59,8 @@ impl PrivateDirs {
         ))
     }
 
-    /// Returns the default directory for savepoints, if the job's configuration names a private one. An earlier release has
-    /// accepted such a job, and it needs a savepoint to reach a corrected generation.
+    /// Returns the default directory for savepoints, if the job's configuration names a private one. Only a new job of a
+    /// stateful deployment is rejected for that, and the savepoints of any other job must not be lost either.
     pub(crate) fn other_savepoint_dir(&self, id: &JobId, job: &Job) -> Option<String> {
         let is_private = self.contains(stated_savepoint_dir(job)?);
         is_private.then(|| format!("{}/{}/savepoints", self.state_dir, Member::of(id, job).directory))

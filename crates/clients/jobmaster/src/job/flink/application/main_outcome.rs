@@ -1,6 +1,7 @@
 //! Decides what the end of an application's main() means for its run.
 //!
-//! The plugin reports that end in a file. A plugin of an earlier release does not, which leaves Flink's log and thread dump.
+//! The plugin reports that end in a file. It does not wrap a SQL script or Flink's Python driver, whose end the script's
+//! status or Flink's log and thread dump show.
 
 use std::time::Duration;
 

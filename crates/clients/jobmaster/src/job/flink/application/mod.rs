@@ -163,7 +163,7 @@ async fn supervise(
         is_created: job.is_created(),
         is_listed: false,
         has_finished: false,
-        reports_main: main_report::is_expected(spec) || script::is_sql(job),
+        reports_main: main_report::wrapped_class(job).is_some() || script::is_sql(job),
     };
     let node = &owner.node;
     node.metrics.running.inc();

@@ -69,14 +69,13 @@ impl Processes {
             ("bin/taskmanager.sh", &script),
             ("conf/config.yaml", ""),
             ("lib/flink-dist-2.3.0.jar", ""),
-            // The node recognizes the current plugin by this name.
-            ("lib/metastore-flink-ha-2.3.jar", "metastore/flink/Endpoints.class"),
         ] {
             let path = home.join(name);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(&path, text).unwrap();
             fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
         }
+        crate::common::install_fake_plugin(home);
         let processes = Arc::new(Self {
             kv,
             clusters: Default::default(),

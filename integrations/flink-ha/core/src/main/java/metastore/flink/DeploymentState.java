@@ -26,7 +26,7 @@ import org.slf4j.LoggerFactory;
  * commits output for it: in the store, for the deployment, and in the {@link StateIndex}, for a restore of the store.
  */
 final class DeploymentState {
-    /** In place of a savepoint's path, it selects the newest entry of the index. Without this class, Flink finds nothing. */
+    /** In place of a savepoint's path, it selects the newest entry of the index. */
     static final String NEWEST = "/metastore/newest-state";
     /** The node looks for this text, and then starts no further JobManager. */
     static final String STOP_SETTLED = "the JobManager has recorded the result of an interrupted stop";

@@ -67,7 +67,7 @@ final class GraphReport {
         return Optional.empty();
     }
 
-    /** False on a session cluster, and under a node of an earlier release. */
+    /** False on a session cluster. */
     boolean isWanted() {
         return file.isWanted();
     }

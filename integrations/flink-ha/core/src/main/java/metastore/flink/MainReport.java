@@ -5,7 +5,7 @@ import org.apache.flink.util.ExceptionUtils;
 
 /**
  * Tells the node how far one call of main() has come. The file has a status in its first line, and then any stack trace.
- * Without a trace, the second line says whether main() has cancelled its job; nodes of earlier releases ignore that.
+ * Without a trace, the second line says whether main() has cancelled its job.
  * A call that has lost the leadership reports nothing, because the next leader calls main() again.
  */
 final class MainReport {

@@ -8,7 +8,7 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.StandardCopyOption;
 
-/** A file through which a JobManager reports to its node. A node of an earlier release names none. */
+/** A file through which a JobManager reports to its node. A session cluster has none. */
 final class NodeFile {
     private final String path;
 

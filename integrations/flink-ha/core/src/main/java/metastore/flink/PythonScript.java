@@ -51,7 +51,10 @@ public final class PythonScript {
         }
     }
 
-    /** Writes a script that runs the program with its arguments, because every account can read Python's command line. */
+    /**
+     * Writes a script that runs the program with its arguments, because every account can read Python's command line.
+     * A node recognizes a supported plugin by this method's name.
+     */
     private static Path createStartFile(Path program, String[] args) throws IOException {
         String argv = Stream.concat(Stream.of(program.toString()), Stream.of(args))
                 .map(word -> "'" + Base64.getEncoder().encodeToString(word.getBytes(StandardCharsets.UTF_8)) + "'")
