@@ -28,6 +28,8 @@ WITHIN = 300
 CONTENT = re.compile(
     r"id|boots|flink-local/\w+/dirs\.json|jobs/\w+/\d+/(spec\.json|exit\.json|lock|external-dirs\.json|cwd/script-status|cwd/graph-report)"
 )
+# The variables that show a guard's release. The others may hold secrets, or paths of the recording machine.
+RELEASE_VARIABLE = re.compile(rb"(JOB_GUARD_RELEASE|_RJEM_MALLOC_CONF)=")
 OUTPUT = re.compile(r"jobs/\w+/\d+/(times\.stdout|stdout(\.\d+)?)")
 
 
@@ -131,6 +133,8 @@ class Recording:
         write(self.out / "recording.json", json.dumps({"work_dir": str(self.work), "jobs": self.jobs}, indent=2).encode() + b"\n")
         for name in ("leased", "kept", "jobmanager", "taskmanager"):
             write(self.out / f"handover/{name}", Path(f"/proc/{self.guard(name)}/fd/1").read_bytes())
+            variables = Path(f"/proc/{self.guard(name)}/environ").read_bytes().split(b"\0")
+            write(self.out / f"environment/{name}", b"".join(entry + b"\n" for entry in variables if RELEASE_VARIABLE.match(entry)))
 
     def guard(self, name: str) -> int:
         return int((self.attempt(name) / "lock").read_text())
