@@ -118,6 +118,10 @@ impl TokenCache {
             return Ok(Some(Known { token: session, caller }));
         }
         let Some(session) = stored else { return Ok(None) };
+        // A restore ends all sessions. One that is stored nevertheless has only the restored rules behind it, which no one has reviewed.
+        if let Err(rejection) = frozen::reject_if_frozen(&view) {
+            return Ok(Some(Known { token: session.value, caller: Err(of_rejection(&rejection).into()) }));
+        }
         let view = self.read(logins::rights_scope([&session.name])).await?;
         let caller = match logins::rights_of(&view, &session) {
             Ok(rights) => Ok(Arc::new(Caller::of_session(&session.name, rights))),
