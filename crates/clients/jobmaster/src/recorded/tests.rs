@@ -60,8 +60,9 @@ impl FakeGuard {
         let guard = Self(command.spawn().unwrap());
         assert!(dir.holder().is_some(), "the release's lock file names its guard");
         fs::write(dir.path().join("lock"), guard.0.id().to_string()).unwrap();
-        testkit::eventually(Duration::from_secs(60), "the fake guard has its command line", || {
-            dir.running_guard().ok_or_else(|| "the process is still starting".to_owned())
+        testkit::eventually(Duration::from_secs(60), "the fake guard has its environment", || {
+            let environment = dir.running_guard().and_then(job_guard::tree::environment);
+            environment.ok_or_else(|| "the process is still starting".to_owned())
         });
         guard
     }

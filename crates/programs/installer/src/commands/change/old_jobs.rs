@@ -40,8 +40,18 @@ pub(super) async fn check(
     intent: &Intent,
     survey: &Survey,
 ) -> Result<(), Failure> {
+    let output = search_hosts(site, intent, survey)?;
+    for id in jobs_of_unreadable_guards(&output) {
+        if live_job(globals, &id).await?.is_some() {
+            return Err(Failure::unavailable(format!(
+                "failed to find out which release has started job {id}: its job guard's lock file or environment \
+                 cannot be read; check the disk of its node, or restart the job, and then run this command again"
+            )));
+        }
+    }
+
     let mut old_jobs = Vec::new();
-    for id in search_hosts(site, intent, survey)? {
+    for id in BTreeSet::from_iter(jobs_of_old_guards(&output)) {
         let Some(job) = live_job(globals, &id).await? else { continue };
         let main = match job.task_manager() {
             Some(member) => live_job(globals, &member.application).await?,
@@ -53,7 +63,8 @@ pub(super) async fn check(
     if old_jobs.is_empty() { Ok(()) } else { Err(Failure::new(CONFLICT, objection(&old_jobs))) }
 }
 
-fn search_hosts(site: &Site, intent: &Intent, survey: &Survey) -> Result<BTreeSet<JobId>, Failure> {
+/// Returns the output of [`SCRIPT`] on all hosts.
+fn search_hosts(site: &Site, intent: &Intent, survey: &Survey) -> Result<String, Failure> {
     let nodes = intent.keep.iter().filter(|process| process.kind != Kind::Replica);
     let readable = nodes.filter(|process| survey.host(&process.host).is_some());
     let hosts: BTreeMap<_, _> = readable.map(|process| (same_host(&process.host), &process.host)).collect();
@@ -62,18 +73,21 @@ fn search_hosts(site: &Site, intent: &Intent, survey: &Survey) -> Result<BTreeSe
     let words = site.home.script(SCRIPT, &[&GUARD_RELEASE_VARIABLES.join("|")], site.systemd.as_deref());
     let outputs = in_parallel(&hosts, |host| site.home.run(host, &words, None));
 
-    let mut jobs = BTreeSet::new();
+    let mut all_output = String::new();
     for (host, output) in hosts.iter().zip(outputs) {
         if !output.out.lines().any(|line| line == "end of guards") {
             let error = one_line(&output.err);
             return Err(Failure::unavailable(format!("failed to list the running jobs of {host}: {error}")));
         }
-        jobs.extend(jobs_of_old_guards(&output.out));
+        all_output += &output.out;
     }
-    Ok(jobs)
+    Ok(all_output)
 }
 
-/// Parses the output of [`SCRIPT`].
+fn jobs_of_unreadable_guards(output: &str) -> Vec<JobId> {
+    output.lines().filter_map(|line| line.strip_prefix("unreadable ")?.parse().ok()).collect()
+}
+
 fn jobs_of_old_guards(output: &str) -> impl Iterator<Item = JobId> {
     output.lines().filter_map(|line| {
         let words = Vec::from_iter(line.strip_prefix("guard ")?.split_whitespace());
@@ -180,19 +194,23 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         symlink("/bin/sh", directory.path().join("exe")).unwrap();
         fs::write(directory.path().join("guard"), "read -r line\n").unwrap();
-        let jobs = [1, 2, 3].map(JobId::from_random);
+        let jobs = [1, 2, 3, 4].map(JobId::from_random);
         let guards = [
             fake_guard(directory.path(), &jobs[0], &[]),
             fake_guard(directory.path(), &jobs[1], &[("_RJEM_MALLOC_CONF", "narenas:1,tcache:false")]),
             fake_guard(directory.path(), &jobs[2], &[("JOB_GUARD_RELEASE", env!("CARGO_PKG_VERSION"))]),
+            fake_guard(directory.path(), &jobs[3], &[]),
         ];
+        fs::remove_file(directory.path().join(jobs[3].as_str()).join("1/lock")).unwrap();
 
         let output = testkit::eventually(Duration::from_secs(60), "the script lists all guards", || {
             let mut script = Command::new("sh");
             let output =
                 script.args(["-c", SCRIPT, "sh", &GUARD_RELEASE_VARIABLES.join("|")]).output().unwrap();
             let output = String::from_utf8_lossy(&output.stdout).into_owned();
-            if jobs.iter().all(|job| output.contains(job.as_str())) { Ok(output) } else { Err(output) }
+            let is_complete = jobs[..3].iter().all(|job| output.contains(&format!("guard {job}")))
+                && jobs_of_unreadable_guards(&output).contains(&jobs[3]);
+            if is_complete { Ok(output) } else { Err(output) }
         });
         // Other tests may run guards too.
         let found = Vec::from_iter(jobs_of_old_guards(&output).filter(|job| jobs.contains(job)));
