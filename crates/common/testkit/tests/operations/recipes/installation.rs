@@ -15,7 +15,7 @@ fn the_store_is_installed_first_and_nodes_are_added_later() {
     // The machines already have the package's files, so the steps that would install the package are disabled: `true`
     // ignores its arguments, and `cluster install` gets no package.
     cluster.substitute("sudo apt install", "true with");
-    cluster.substitute("install metastore_0.7.0_amd64.deb", "install --timeout 2m");
+    cluster.substitute("install metastore_0.8.0_amd64.deb", "install --timeout 2m");
     cluster.follow("operate/install.md#install-the-metastorage");
     connect_an_application(&mut cluster);
     cluster.ok("metactl backup save backups");
