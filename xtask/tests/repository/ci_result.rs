@@ -11,7 +11,7 @@ use testkit::binaries::root;
 /// In its own PID namespace, a process can choose the next process id.
 const UNSHARE: [&str; 5] = ["unshare", "--map-root-user", "--pid", "--fork", "--mount-proc"];
 
-/// `prove` exits at once with `$PROVE_STATUS`. `site` then makes the kernel give the id of that step to a new child of
+/// `simulation` exits at once with `$PROVE_STATUS`. `site` then makes the kernel give the id of that step to a new child of
 /// `.ci/run`, as happens when the ids wrap around in a long run. `$RUN_PID` is the id of `.ci/run`.
 const XTASK: &str = r#"
 if [ "$1" = prove ]; then
@@ -42,7 +42,7 @@ fn write_script(path: &Path, body: &str) {
     fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
 }
 
-/// Runs the steps `prove` and `site`, and returns the exit code and the output.
+/// Runs the steps `simulation` and `site`, and returns the exit code and the output.
 fn run_ci(prove_status: &str) -> (Option<i32>, String) {
     let dir = tempfile::tempdir().unwrap();
     for (name, body) in [(".ci/install", ""), (".ci/fetch", ""), ("target/debug/xtask", XTASK)] {
@@ -53,7 +53,7 @@ fn run_ci(prove_status: &str) -> (Option<i32>, String) {
     }
     let output = Command::new(UNSHARE[0])
         .args(&UNSHARE[1..])
-        .args(["sh", "-c", "export RUN_PID=$$ && exec bash .ci/run prove site"])
+        .args(["sh", "-c", "export RUN_PID=$$ && exec bash .ci/run simulation site"])
         .current_dir(dir.path())
         .env("PROVE_STATUS", prove_status)
         .env_remove("CARGO_TARGET_DIR")
@@ -71,7 +71,8 @@ fn a_background_step_keeps_its_result_when_its_process_id_is_reused() {
     if testkit::lacks_namespaces(&[&UNSHARE[..], &choose_next_id].concat()) {
         return;
     }
-    for (prove_status, expected_code, summary) in [("0", 0, "failed: nothing\n"), ("3", 1, "failed: prove\n")]
+    for (prove_status, expected_code, summary) in
+        [("0", 0, "failed: nothing\n"), ("3", 1, "failed: simulation\n")]
     {
         let (code, output) = run_ci(prove_status);
         assert!(output.contains("== site exited with 0"), "{output}");
