@@ -13,6 +13,8 @@ use ctl_client::{
 use records::jobs::{GUARD_RELEASE_VARIABLES, is_guard_too_old};
 use records::keys::JobKey;
 use records::record::{Job, JobKind};
+use records::schedules::due_time_of;
+use records::time::rfc3339;
 use records::version::OLDEST_SUPPORTED;
 use records::{JobId, Scope};
 
@@ -145,23 +147,24 @@ fn subject(job: &Job) -> String {
     }
 }
 
-/// A single run has no command that restarts it. A drain restarts main() on another node, if the run may move.
+/// A single run has no command that restarts it, and a submission with its trigger id would start nothing.
 fn remedy(job: &Job) -> String {
     if let Some(membership) = &job.membership {
         return format!("metactl deployment restart {}", membership.deployment);
     }
+
     let run = &job.trigger;
-    if job.is_application() {
-        return format!("metactl run stop {run}, and submit it again with --savepoint");
+    if let Some((schedule, due_ms)) = due_time_of(&job.spec) {
+        let due = rfc3339(due_ms);
+        return format!(
+            "metactl run cancel {run}, and once it has ended, metactl schedule trigger {schedule} --at {due}"
+        );
     }
-    let resubmit = format!("metactl run cancel {run}, and submit it again");
-    match node_of(job) {
-        Some(node) if job.spec.may_move() => {
-            format!(
-                "{resubmit}; or move the node's jobs with metactl node drain {node} && metactl node uncordon {node}"
-            )
-        }
-        _ => resubmit,
+
+    if job.is_application() {
+        format!("metactl run stop {run}, and submit it again with --savepoint and a new trigger id")
+    } else {
+        format!("metactl run cancel {run}, and submit it again with a new trigger id")
     }
 }
 
@@ -244,13 +247,18 @@ mod tests {
             job("orders-1", "none", json!({ "application": {}, "deployment": { "deployment": "orders" } }));
         let member = json!({ "application": first, "number": 1, "version": "2.3" });
         let task_manager = job("orders-1", "none", json!({ "task_manager": member }));
+        let mut scheduled = job("nightly-20260101T000000Z", "none", json!({}));
+        for (variable, value) in [("JOB_SCHEDULE", "nightly"), ("JOB_SCHEDULED_TIME", "2026-01-01T00:00:00Z")]
+        {
+            scheduled.spec.configuration.insert(format!("containerized.master.env.{variable}"), value.into());
+        }
         let own = |id: &JobId, job: Job| OldJob { id: id.clone(), job: job.clone(), main: job };
         let old_jobs = [
             own(&first, orders.clone()),
             OldJob { id: second.clone(), job: task_manager, main: orders },
             own(&third, job("count", "none", json!({ "application": {} }))),
             own(&fourth, job("import", "on-container-loss", json!({}))),
-            own(&fifth, job("once", "none", json!({}))),
+            own(&fifth, scheduled),
         ];
 
         let text = objection(&old_jobs);
@@ -258,11 +266,11 @@ mod tests {
             "  deployment orders (JobManager {first} on a, TaskManager {second} on a)
     metactl deployment restart orders
   run count (JobManager {third} on a)
-    metactl run stop count, and submit it again with --savepoint
+    metactl run stop count, and submit it again with --savepoint and a new trigger id
   run import (job {fourth} on a)
-    metactl run cancel import, and submit it again; or move the node's jobs with metactl node drain a && metactl node uncordon a
-  run once (job {fifth} on a)
-    metactl run cancel once, and submit it again"
+    metactl run cancel import, and submit it again with a new trigger id
+  run nightly-20260101T000000Z (job {fifth} on a)
+    metactl run cancel nightly-20260101T000000Z, and once it has ended, metactl schedule trigger nightly --at 2026-01-01T00:00:00Z"
         );
         assert_eq!(text.split_once('\n').unwrap().1, expected);
     }
